@@ -116,8 +116,8 @@ impl Lookup {
     }
 }
 
-/// Runs the lookup on its own thread. With a blocking task, a runtime's shutdown, and so a
-/// program's exit, would wait for it.
+/// Runs the lookup on its own thread. A blocking task of the runtime is not used, because the
+/// runtime's shutdown waits for such tasks, and a slow lookup would then delay the program's exit.
 fn ask_system(authority: String, answer: watch::Sender<Option<Answer>>) {
     let from_thread = answer.clone();
     let ask = move || {

@@ -17,9 +17,10 @@ use crate::platform::cpu_time;
 
 /// The highest latency that the histograms store. A longer latency is recorded as this value.
 const LATENCY_MAX_US: u64 = 3_600_000_000;
-/// A window that waits for more operations lasts at most this many times its duration.
+/// A measurement that has too few operations is extended, up to this multiple of its planned
+/// duration.
 const STRETCH_MAX: u32 = 10;
-/// How often a window that waits for more operations counts them.
+/// How often an extended measurement checks whether it has enough operations.
 const COUNT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Where clients record their operations.

@@ -105,8 +105,8 @@ pub(crate) fn flush_time(folder: &Path) -> Result<Duration> {
     Ok(times[FLUSHES / 2])
 }
 
-/// A block device's counters. The bench uses these because a process's own `write_bytes` counts
-/// whole folios of the page cache.
+/// A block device's counters. The bench does not use a process's own `write_bytes`, because that
+/// counts a whole folio (a group of pages in the page cache) for even a small write.
 #[derive(Debug, Clone)]
 pub(crate) struct Device(PathBuf);
 

@@ -40,19 +40,20 @@ struct Row {
     figure: Figure,
     /// epochd's median divided by etcd's, if both are above zero.
     ratio: Option<f64>,
-    /// The lowest and the highest ratio within one repetition, if there are several.
+    /// The lowest and the highest ratio of epochd to etcd, where each repetition gives one ratio.
+    /// `None` if there is only one repetition.
     #[serde(skip_serializing_if = "Option::is_none")]
     ratio_range: Option<[f64; 2]>,
     epochd: Summary,
     etcd: Option<Summary>,
-    /// Like `ratio`, but to the lease table with a standby.
+    /// Like `ratio`, but compares epochd with the lease table that has a standby.
     #[serde(skip_serializing_if = "Option::is_none")]
     postgres_ratio: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     postgres_ratio_range: Option<[f64; 2]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     postgres: Option<Summary>,
-    /// Like `ratio`, but to the lease table without a standby.
+    /// Like `ratio`, but compares epochd with the lease table that has no standby.
     #[serde(skip_serializing_if = "Option::is_none")]
     postgres_alone_ratio: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]

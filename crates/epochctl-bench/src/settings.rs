@@ -124,8 +124,9 @@ impl Settings {
 
 /// The command that delays each flush. strace detaches itself, so the servers keep their process ids.
 ///
-/// strace stops a new thread at every system call until the thread makes a traced call. A thread that
-/// never flushes would stay slow. So the first calls of glibc, Rust and Go threads are traced too.
+/// strace interrupts a new thread at every system call, until the thread makes one of the traced
+/// calls. If only `fdatasync` were traced, a thread that never flushes would stay slow. So the
+/// command also traces the system calls with which glibc, Rust and Go start a thread.
 fn slowing_flushes(by: Duration) -> Vec<OsString> {
     let strace = format!(
         "strace -D -f -qq --seccomp-bpf -o /dev/null -e signal=none \

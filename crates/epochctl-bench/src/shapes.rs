@@ -28,7 +28,7 @@ use crate::system::postgres::LeaseTable;
 use crate::system::{Cluster, System};
 
 impl Shape {
-    /// Runs the shape once on a rival that has a counterpart.
+    /// Runs the shape once on `rival`. Fails if the rival has no equivalent of this shape.
     pub(crate) async fn measure_on(self, rival: Rival, settings: &Settings) -> Result<Findings> {
         match (rival, self) {
             (_, Self::Job) => Box::pin(job::measure(Some(rival), settings)).await,

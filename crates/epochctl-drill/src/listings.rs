@@ -111,8 +111,8 @@ async fn list(
     let what = format!("node {node} lists its history");
     let mut grants = Vec::new();
     loop {
-        // Another node may answer: while this node still fetches entries, or because a load
-        // balancer picked it.
+        // Repeat the call until the wanted node answers. Another node may answer if this node is
+        // still fetching entries, or if a load balancer picks another node.
         let ask = async || {
             let page = directly(run, endpoint)?.history(request.clone()).await?;
             ensure!(page.node == node, "node {} answers instead", page.node);

@@ -42,8 +42,8 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Starts a worker for each caller. All scopes begin with `prefix`, whose log `caller` watches.
-    /// The scopes that stay held begin with `own`.
+    /// Starts a worker for each of `callers`. All scopes begin with `prefix`, and `caller` watches
+    /// the log for events under that prefix. The scopes that stay held begin with the prefix `own`.
     pub(crate) async fn start(
         caller: Caller,
         callers: Vec<Caller>,
@@ -104,8 +104,8 @@ impl Load {
         let kept = self.workers.finish().await;
         let held = held(&self.caller, &self.prefix).await?;
         self.stop_renewing.cancel();
-        // If a session has expired, it is correct that its grants are gone, so the kept grants are
-        // not checked.
+        // Check the kept grants only if no session has expired. An expired session loses its
+        // grants, and that is not a fault.
         let are_alive = self.renewers.join_all().await.iter().all(Option::is_some);
         let kept = kept.filter(|_| are_alive);
         let is_whole = kept.is_some();
@@ -161,8 +161,9 @@ pub(crate) async fn renew(session: RecordedSession, stop: CancellationToken) -> 
     }
 }
 
-/// A worker's session on the client library. It does not check the answers to repeated requests, so
-/// that the verdict can name the promise that broke.
+/// A worker's session on the client library. It only records the answers to repeated requests, and
+/// does not check them. The verdict checks them later, and can name the guarantee that was
+/// violated.
 struct LibrarySession(RecordedSession);
 
 impl WorkerSession for LibrarySession {

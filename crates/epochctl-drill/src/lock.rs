@@ -19,8 +19,8 @@ const SCOPE: &str = "drill/lock";
 /// Marks a holder name as a drill's lock. The mark stands between the principal and the description
 /// of the drill.
 const MARK: &str = "/drill-lock ";
-/// The TTL of the lock's session. It is twice the TTL of the drill's clients, so that the clients
-/// fail first.
+/// The TTL of the lock's session. It is twice the TTL of the drill's clients, so that in an outage
+/// their sessions expire before the lock does.
 const TTL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Lock {

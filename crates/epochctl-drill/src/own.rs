@@ -30,7 +30,8 @@ pub(crate) enum Setup {
     Plain,
     /// Proxies between the nodes.
     Proxied,
-    /// Snapshots after little log, so that kills interrupt snapshots and purges.
+    /// The nodes write a snapshot after only a little log, so that kills are likely to interrupt
+    /// snapshots and log purges.
     FrequentSnapshots,
     /// New signing keys come into use after two seconds. So do the keys of new nodes.
     QuickKeys,

@@ -112,7 +112,8 @@ impl Drill {
 
     /// Checks, by reads alone, that the drill can begin.
     async fn check(&self, cluster: &RunningCluster, client: &Client) -> Result<(), NotRun> {
-        // Check the lock first, because another drill would explain why a node is down.
+        // Check the lock first. If another drill is running, it may be the reason why a node is
+        // down, so it is the more useful error.
         lock::check_free(client, None).await?;
         cluster.check(client).await?;
         let members = client.members().await?.members;

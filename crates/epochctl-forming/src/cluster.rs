@@ -124,8 +124,9 @@ impl Run<'_> {
             .as_ref()
             .is_err_and(|error| error.reason() == Some(Reason::Unauthenticated))
         {
-            // Try again without the stored token. Even an open cluster refuses a token that it does
-            // not know, and a run may have stored one and been killed before it could add it.
+            // Try again without the stored token. An earlier run may have been killed after it
+            // stored the token, but before it added the token to the cluster. Even a cluster
+            // without permissions refuses a token that it does not know.
             client = self.connect(nodes, self.goal.client.clone()).await?;
             status = client.status().await.or(status);
         }

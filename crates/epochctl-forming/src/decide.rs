@@ -95,8 +95,9 @@ impl<'a> Situation<'a> {
         Ok(running)
     }
 
-    /// The members that are missing from the list of nodes. Each must be gone, and have a successor
-    /// at a new address, so that a list that is too short never shrinks a cluster.
+    /// Returns the members that the operator's list of nodes leaves out. Each of them must be
+    /// unreachable or lost, and must have a successor at a new address. That way, an incomplete
+    /// list never shrinks a cluster.
     fn unlisted_members(&self) -> Result<Vec<&'a Member>> {
         let Survey {
             waiting, silent, ..

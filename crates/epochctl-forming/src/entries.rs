@@ -11,8 +11,8 @@ use crate::{FormError, KeyStore};
 
 const SECRET: &str = "forming-secret";
 const TICKET: &str = "ticket";
-/// The root key's entry. That key signs the first bundle, and any bundle that too few nodes are
-/// left to sign.
+/// The root key's entry. The root key signs the first trust bundle. It signs a later bundle only if
+/// too few nodes are left to sign it.
 pub const ROOT_KEY: &str = "root-key.json";
 /// The operator's token.
 pub const OPERATOR_TOKEN: &str = "operator.token";
@@ -40,8 +40,8 @@ impl KeyStore {
     /// Returns the ticket for the hosts, and whether this call had to generate its secret.
     pub async fn make_ticket(&self) -> Result<(Ticket, bool)> {
         if self.has(TICKET).await? {
-            // If a ticket exists, its secret must too: hosts may already have that ticket, and
-            // would not accept a new secret.
+            // If a ticket exists, require its secret instead of generating a new one. Hosts may
+            // already have that ticket, and would not accept a new secret.
             self.required(SECRET).await?;
         }
         let new = FormingSecret::generate()?;

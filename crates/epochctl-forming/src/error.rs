@@ -8,7 +8,7 @@ use crate::StoreError;
 
 pub(crate) type Result<T = ()> = std::result::Result<T, FormError>;
 
-/// The next step for a disk that must not be a member's.
+/// The advice for a node whose disk must not be used by a member of the cluster.
 const EMPTY_IT: &str = "stop that node, empty its data folder, start it with the ticket, and run \
                         this again with --replace";
 pub(crate) const RESTORE: &str = "`epochd restore` (the runbook's \"Restore a backup\")";

@@ -73,8 +73,8 @@ impl Run<'_> {
         for node in &survey.waiting {
             self.prepare_server(survey, node).await?;
         }
-        // Check now that a client can be built, because a client refuses to send a token to another
-        // host in plaintext.
+        // Check now that a client can be built, before the formation is recorded. Building fails if
+        // the client would have to send a token to another host in plaintext.
         self.client_with(survey.seen(), &new_token()?).await?;
         let formation = Formation {
             cluster_id: ClusterId(Uuid::new_v4()),
@@ -84,8 +84,9 @@ impl Run<'_> {
         self.store.settle_formation(formation).await
     }
 
-    /// Checks that a listed node's three addresses belong to one node. Three client addresses, as
-    /// `--endpoints` takes them, look the same.
+    /// Checks that the client, peer and admin address of a listed node belong to the same node. The
+    /// operator may have given three nodes' client addresses by mistake, because the list for
+    /// `--endpoints` has the same syntax.
     async fn check_is_one_node(&self, node: &WaitingNode) -> Result {
         let plain = ListedNode {
             client: node.seen.address(),

@@ -47,8 +47,9 @@ impl Run<'_> {
                 self.add(cluster, new).await?;
             }
             Some(MemberStep::Remove(old, new)) => {
-                // This inspects the new node again, after the members were read. That rules out
-                // that `old` is the new node itself, enrolled by another run since the survey.
+                // Inspect the new node again, now that the members have been read. Another run may
+                // have enrolled it since the survey, in which case `old` would be the new node
+                // itself.
                 self.prepare_joiner(survey, cluster, new).await?;
                 let identity = cluster.identity_of(old.id);
                 if is_learner(old)
@@ -129,8 +130,9 @@ impl Run<'_> {
     ) -> Result {
         let node = identity.node;
         let keys = &new.candidate.keys;
-        // Check that the disk, which was there before the id was assigned, is still there. Then no
-        // other run, not even one on a copy of the store, has found another disk for that id.
+        // The node had this disk before the id was assigned. Check that it still has the same disk.
+        // If so, no other run can have found a different disk for that id, not even a run on a copy
+        // of the key store.
         let seen = self.still_waiting(new).await?;
         let own = Binding::Disk(keys.clone());
         if self.store.settle_binding(identity, own.clone()).await? != own {

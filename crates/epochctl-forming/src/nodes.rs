@@ -19,8 +19,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 pub(crate) struct Sighting {
     pub(crate) listed: ListedNode,
     pub(crate) is_tls: bool,
-    /// The node's description of itself. `None` for a node without a ticket, which can only be
-    /// running as a member of some cluster.
+    /// The node's description of itself. `None` if the node has no ticket. Such a node cannot be
+    /// waiting to join, so it is already a member of some cluster.
     pub(crate) description: Option<Description>,
 }
 
@@ -49,8 +49,8 @@ impl Sighting {
         match fetch(http_client(builder)?.get(self.url() + "/readyz")).await {
             Ok((StatusCode::OK, _)) => Ok(None),
             Ok((status, body)) => Ok(Some(problem(&body, "detail").unwrap_or(status.to_string()))),
-            // The node has just answered without verification, so a failure to connect means that
-            // its certificate is not trusted.
+            // The node has just answered a request for which its certificate was not verified. So
+            // if this verified connection fails, the certificate is not trusted.
             Err(error) if self.is_tls && error.is_connect() && !error.is_timeout() => {
                 let why = error_chain(&error.without_url());
                 Err(Refusal::Untrusted {

@@ -25,7 +25,7 @@ pub(crate) struct Formation {
     pub(crate) nodes: BTreeMap<NodeId, Candidate>,
 }
 
-/// The one disk that may ever have a node id.
+/// Which disk a node id is bound to. No other disk may ever use that id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Binding {
@@ -89,8 +89,9 @@ impl KeyStore {
         self.settle(&binding_entry(id), new).await
     }
 
-    /// Adds names for all server certificates, and returns them with the earlier ones. A store cannot
-    /// list its entries, so they are numbered.
+    /// Stores further host names that all server certificates must have. Returns them together with
+    /// the names stored earlier. Each addition is a numbered entry, because a store cannot list its
+    /// entries.
     pub(crate) async fn add_server_names(&self, new: &[HostName]) -> Result<BTreeSet<HostName>> {
         let mut names = BTreeSet::new();
         for number in 1_u32.. {

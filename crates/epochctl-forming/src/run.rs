@@ -15,8 +15,9 @@ use crate::survey::Survey;
 use crate::{KeyStore, SoleSigner, Worker};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How many looks in a row must end in a refusal before the run reports it. One look takes several
-/// calls, between which another run may act, or a node may restart.
+/// How many inspections in a row must end in a refusal before the run reports the refusal. A single
+/// inspection can mislead: it takes several calls, and between them another run may act, or a node
+/// may restart.
 const REFUSALS_MIN: usize = 4;
 
 /// The state that a run must reach.
@@ -131,8 +132,8 @@ impl Run<'_> {
         if self.found(&survey).await? {
             return Ok(None);
         }
-        // Issue the server certificates first, because the cluster is reached only over verified
-        // TLS. That needs no quorum.
+        // Issue the server certificates first, because this command reaches the cluster only over
+        // verified TLS. Issuing them needs no quorum.
         for node in &survey.running {
             self.certify_server(&survey, &node.seen).await?;
         }
@@ -148,8 +149,8 @@ impl Run<'_> {
         if self.change_members(&survey, &cluster).await? {
             return Ok(None);
         }
-        // Use the root key only after the changes of members, so that the same bundle also has the
-        // new nodes' keys.
+        // Sign a bundle with the root key only after all changes of members, so that this bundle
+        // also includes the new nodes' keys.
         if retired.is_err() && self.drop_lost_keys_by_root(&cluster).await? {
             return Ok(None);
         }

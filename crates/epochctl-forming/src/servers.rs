@@ -1,5 +1,5 @@
-//! The certificates that clients verify. Only a provisional one, or one of the store's own CA, is
-//! ever replaced.
+//! The nodes' server certificates, which clients verify. A certificate is replaced only if it is
+//! provisional, or was issued by the key store's own CA.
 
 use epoch_client::Tls;
 use epochd_enrolment::messages::Delivery;

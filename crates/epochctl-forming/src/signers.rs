@@ -135,7 +135,8 @@ impl Run<'_> {
 /// What the nodes would change in the trust bundle, if enough of them were left.
 struct KeyChange<'k> {
     removed: Vec<&'k NodeSigningKey>,
-    /// The offered keys to add. A bundle from the root key voids the offers that it leaves out.
+    /// The keys that nodes have offered for the next bundle. They must be added now, because a
+    /// bundle signed by the root key cancels every offer that it leaves out.
     added: Vec<&'k NodeSigningKey>,
 }
 
@@ -210,7 +211,8 @@ fn sole_signer(
         .filter(|key| key.state == "aging" && !signs(key.node));
     let left_s = young.map(|key| key.since_s.saturating_sub(now_s)).min();
     match (signers.as_slice(), left_s) {
-        // Give the time in minutes, because each changed message is printed.
+        // Give the time in minutes. The message is printed whenever its text changes, so seconds
+        // would flood the output.
         ([], Some(left_s)) => Err(FormError::Unfinished(format!(
             "nothing is granted, because all nodes' keys are too new to sign certificates. Grants \
              resume by themselves within {} min",

@@ -166,8 +166,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Reports a token or permission that a worker has lost since it was admitted, through an
-    /// operator or a restore.
+    /// Warns if a worker has lost the token or the permission that it was given. An operator or a
+    /// restore may have removed them.
     pub(crate) async fn check_worker(
         &self,
         survey: &Survey,
@@ -197,16 +197,17 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Whether the cluster refuses the stored token for this worker. The operator may have replaced
-    /// that token, or moved it to the worker.
+    /// Whether the worker's stored token does not authenticate it to the cluster. The operator may
+    /// have replaced that token, or moved it out of the key store to the worker. A token that is
+    /// missing from the store does not count as refused.
     async fn is_token_refused(&self, survey: &Survey, worker: &Worker) -> Result<bool> {
         let Some(token) = self.store.read(&worker.token_entry()).await? else {
             return Ok(false);
         };
         let token = epoch_core::trimmed(&token);
         let Ok(client) = self.client_with(survey.seen(), token).await else {
-            // The operator's client was built with the same options, so the failure means that the
-            // text is not a token.
+            // The operator's client was built successfully with the same options. So this failure
+            // means that the stored text is not a valid token.
             return Ok(true);
         };
         match client.who_am_i(v1::WhoAmIRequest::default()).await {

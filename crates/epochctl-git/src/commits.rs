@@ -17,8 +17,9 @@ pub(crate) async fn read_commits(
     git: &Git,
     names: &[Option<&str>],
 ) -> Result<Vec<Option<ReadCommit>>, RepositoryError> {
-    // Each answer begins and ends with a mark that no pusher can put into a commit. Git writes the
-    // second one when it reports that no object has that name.
+    // Delimit each object in git's output with a random mark, which no pusher can put into a
+    // commit. The output format prints the opening mark. For the closing mark, the mark is looked
+    // up as an object name, and git echoes it when it reports that the object is missing.
     let mark = uuid::Uuid::new_v4().to_string();
     let asked = names
         .iter()

@@ -11,11 +11,12 @@ use crate::repository::Git;
 
 /// The prefix of all refs of the guard.
 ///
-/// The prefix sorts after `refs/heads` and `refs/tags`. A server commits a push's existing refs in
-/// that order, and unlocks each as it goes, so no barrier can overtake a branch that is still to be
-/// moved.
+/// The prefix sorts after `refs/heads` and `refs/tags` on purpose. A server updates a push's
+/// existing refs in sorted order, and unlocks each ref once it is updated. So the fence stays
+/// locked until the branches have moved, and no barrier can get in before them.
 pub const FENCE_REFS: &str = "refs/x-epoch/";
-/// The last line of a fence ref's first commit, if that is only a probe.
+/// The last line of a probe commit's message. A probe is pushed as the first commit of a fence ref,
+/// to test that the server accepts the ref, and holds no fence.
 const NO_FENCE: &str = "no fence yet";
 /// The prefix of the line with the [`CommitDates`]. Programs of format 3 read only a message's last
 /// line.
@@ -24,8 +25,8 @@ const DATES: &str = "dates ";
 /// dates, where programs of format 4 ignore it.
 const DETAILS: &str = "details ";
 
-/// The message of a probe commit. Each is unique, so that a push that was decided on one probe
-/// cannot land after a prune.
+/// Builds the message of a probe commit. Each message is unique, so a probe that is created after a
+/// prune differs from the earlier probe. A push that was decided on the earlier probe then fails.
 pub(crate) fn probe_message() -> String {
     format!("{NO_FENCE}\n\n{}\n{NO_FENCE}\n", Uuid::new_v4())
 }
@@ -49,10 +50,10 @@ pub(crate) fn notice_ref(scope: &Scope) -> String {
 #[serde(deny_unknown_fields)]
 pub(crate) struct FenceCommit {
     pub(crate) state: FenceDocument,
-    /// The pushed refs, as the pusher states them. None for a barrier.
+    /// The pushed refs, as the pusher states them. The list is empty for a barrier.
     pub(crate) refs: Vec<String>,
-    /// A random id that makes each commit unique. Git checks no lease on a ref that already has the
-    /// pushed value.
+    /// A random id that makes each commit unique. This matters because git skips the
+    /// `--force-with-lease` check if the ref already has the pushed value.
     id: Uuid,
     /// The pusher's clock when it decided, so that the hook can repeat the decision. A pusher of
     /// format 3 gives none.

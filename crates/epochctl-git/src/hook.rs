@@ -34,7 +34,8 @@ pub async fn check(push: &Push, on_remark: fn(Remark)) -> Result<(), HookError> 
         .first()
         .filter(|_| old.is_none())
         .map(|fence| &*fence.name);
-    // Read the floor after the fence: if a prune has removed the fence, the floor then covers it.
+    // Read the retention, which has the floor, after the fence. A prune raises the floor before it
+    // removes a fence, so if the fence is gone, the floor that is read here already covers it.
     let names = [created, Some(RETENTION_REF), Some(GUARD_REF), old, new];
     let mut commits = read_commits(&Git::default(), &names).await?.into_iter();
     let [existing, retention, guard, before, after] = names.map(|_| commits.next().flatten());
@@ -86,8 +87,8 @@ pub async fn check(push: &Push, on_remark: fn(Remark)) -> Result<(), HookError> 
     let after = after.filter(|commit| is_own && is_readable && commit.parents == old.as_slice());
     let after = after.ok_or_else(|| unfenced(Fault::NoFenceCommit))?;
     let retention = retention::parse(retention.as_ref().map(|commit| &*commit.message))?;
-    // Refuse to create a fence that exists. Git would refuse too, unless a prune removed that fence
-    // first.
+    // Refuse a push that would create a fence that already exists. Git normally refuses that too,
+    // but would accept it if a prune removed the fence before git's own check.
     if existing.is_some() {
         return Err(unfenced(Fault::FenceExists));
     }
@@ -180,8 +181,8 @@ async fn verify(
     }
     if trust != known {
         settings.trust = trust.to_json();
-        // A failure is only a remark: if another push stored its bundles first, the next push
-        // brings what is still missing.
+        // If storing the bundles fails, only warn. Another push may have stored its bundles first,
+        // and the next push brings any that are still missing.
         if let Err(error) = settings.store(&Git::default(), Some(tip)).await {
             on_remark(Remark::BundleNotStored(error));
         }

@@ -23,9 +23,10 @@ use crate::settings::{GUARD_REF, HookSettings};
 /// The setting that lists the refs that git passes to the hook. If the hook is missing, git refuses
 /// those refs.
 const ROUTES: &str = "receive.procreceiverefs";
-/// The ref prefixes that are passed to the hook. It needs all refs: if a refused push is not
-/// atomic, git still moves the refs that the hook does not get. Older versions set only the first
-/// two prefixes, and recognise an installed guard by the first.
+/// The prefixes of the refs that git passes to the hook. The hook must get all refs: if it refuses
+/// a push that is not atomic, git still moves the refs that it did not pass to the hook. The first
+/// two prefixes are listed for older versions, which set only those two, and recognise an installed
+/// guard by the first.
 const ROUTED: [&str; 3] = ["refs/x-epoch", "refs/heads", "refs"];
 const SCRIPT_HEAD: &str = "#!/bin/sh\n# Written by `epochctl guard git`.\n";
 
@@ -143,8 +144,8 @@ impl Installation {
                 on_remark(Remark::MissingBranch(branch.clone()));
             }
         }
-        // Protect aliases too: the hook gets the name that was pushed to, not the ref that this
-        // name points to.
+        // Also protect symbolic refs that point to a protected branch. The hook sees only the name
+        // that was pushed to, not the ref that the name points to.
         for (alias, target) in heads.lines().filter_map(|line| line.split_once(' ')) {
             if let Some(scope) = settings.scope_of(target)? {
                 settings

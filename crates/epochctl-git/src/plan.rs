@@ -24,8 +24,9 @@ pub struct PushArguments {
     pub remote: Option<String>,
     /// The words after the remote.
     pub refspecs: Vec<String>,
-    /// The values of each given option, by its [name](KnownOption::names). A use without a value counts
-    /// as an empty one. Of an option and its negation, only the later one is here.
+    /// The values of each given option, by its [name](KnownOption::names). An option without a
+    /// value has the empty string as its value. If both an option and its negation were given, only
+    /// the later of the two is included.
     pub options: BTreeMap<String, Vec<String>>,
 }
 
@@ -65,7 +66,8 @@ impl PushArguments {
         let mut plan = PushPlan::default();
         plan.for_server
             .extend(self.values("push-option").map(str::to_owned));
-        // A submodule's remote has a fence of its own, so it is checked and never pushed to.
+        // Never push submodules, because a submodule's remote has its own fence. At most, let git
+        // check that their commits are already pushed.
         if matches!(
             self.values("recurse-submodules").last(),
             Some("on-demand" | "only")
@@ -85,8 +87,8 @@ impl PushArguments {
                     value => format!("--{name}={value}"),
                 }));
         }
-        // Drop this option, which would also cancel the lease on the fence. The user's own leases
-        // are already removed.
+        // Drop `--no-force-with-lease`, because it would also cancel the lease on the fence. The
+        // user's own leases, which it is meant to cancel, are already removed.
         plan.options
             .retain(|option| option != "--no-force-with-lease");
         plan.refspecs = self.expanded_refspecs(git, remote)?;
@@ -137,8 +139,8 @@ impl PushArguments {
     }
 }
 
-/// Resolves the target of a forced source. Git looks up the target of `BRANCH` in its settings, but
-/// not that of `+BRANCH`.
+/// Adds an explicit target to a refspec that will be forced and has only a source. Git looks up the
+/// target for `BRANCH` in its settings, but does not do so for `+BRANCH`.
 fn mapped(git: &Git, remote: &str, source: String) -> Result<String, PlanError> {
     if git.value(&format!("remote.{remote}.push")).is_some() {
         return Err(PlanError::ForceWithoutTarget {
@@ -169,8 +171,8 @@ impl PushPlan {
         in_force.map(|(_, option)| option).collect()
     }
 
-    /// The options for a push of only the guard's refs: those that affect the connection, and no
-    /// extras.
+    /// The options for a push of only the guard's refs. They include the user's connection options,
+    /// and switch off the `pre-push` hook, tags and submodules.
     pub(crate) fn bare_options(&self) -> impl Iterator<Item = &str> {
         let connects = |option: &&str| {
             ["--ipv", "--receive-pack", "--exec", "--signed"]

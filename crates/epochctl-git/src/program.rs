@@ -150,7 +150,8 @@ pub(crate) async fn run(
     };
     let drained = async {
         drop(child.wait().await);
-        // Use many short sleeps, so that a pause of this process uses up only one of them.
+        // Sleep in many short steps. If this process is paused, the pause then uses up only one
+        // step, and not the whole wait.
         for _ in 0..DRAIN_POLLS {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }

@@ -70,7 +70,8 @@ impl FenceRepository {
         };
         self.update_retention(|retention| prune.raise_floor(retention, highest))
             .await?;
-        // Remove the notice first: without its fence, no later prune would find it.
+        // Remove each scope's notice before its fence. A prune finds notices through their fences,
+        // so a notice that outlived its fence would never be removed.
         let names = report
             .forgotten
             .iter()
@@ -184,8 +185,8 @@ impl FenceRepository {
             self.check_writable(&refs)?;
             let mut retention = self.retention_in(&refs).await?;
             change(&mut retention);
-            // The commit has no parent, because every new clone's first push would otherwise fetch
-            // that history.
+            // Give the commit no parent. Otherwise the first push from every new clone would fetch
+            // all earlier retention commits.
             let commit = self
                 .git
                 .commit(None, &retention::message(&retention))

@@ -187,7 +187,9 @@ impl<'a> FencedPush<'a> {
                 }
                 return self.confirm(decided.answer?, &now).await;
             }
-            // As long as the fence is unchanged, a push whose connection broke can still land.
+            // Decide again if the fence has moved, or if other refs have changed and the push has
+            // definitely failed. While the fence is unchanged, a push whose connection broke can
+            // still take effect.
             if now.tip != seen.tip || now != seen && pushed.is_final() {
                 seen = now;
                 if try_number >= NOTICE_TRY && !is_dry && self.decide(&seen).next.is_some() {
@@ -234,18 +236,19 @@ impl<'a> FencedPush<'a> {
         (self.output.on_remark)(remark);
     }
 
-    /// The fence to decide on. A cached fence that this grant has set is probably current, and the
-    /// lease catches it if not.
+    /// Returns the fence on which to base the decision. If this grant set the cached fence, the
+    /// cache is probably current and no fetch is needed. If it is stale after all,
+    /// `--force-with-lease` makes the push fail.
     async fn likely_fence(&self) -> Result<RemoteFence, PushError> {
         let seen = self.remote.last_seen().await.unwrap_or_default();
-        // Record the cached fence first: an older epochctl may have left it, and the fetch may
-        // prune it.
+        // Add the cached fence to this clone's memory first. An older epochctl may have cached the
+        // fence without remembering it, and the fetch may delete the cached ref.
         self.memory().record_remote(&seen);
         let is_own =
             |state: &FenceDocument| state.is_at(&self.pusher.certificate) && !state.is_notice_due();
         let is_likely = seen.state().is_some_and(is_own) && self.memory().check().is_ok();
-        // Fetch if the decision needs the retention, because no lease protects against a stale copy
-        // of that.
+        // Fetch if the decision depends on the retention, because `--force-with-lease` detects only
+        // a stale fence, not a stale retention.
         match is_likely && !self.action.needs_retention(seen.state()) && self.decide(&seen).writes {
             true => Ok(seen),
             false => self.fetch_after(seen.tip.commit).await,
@@ -260,8 +263,9 @@ impl<'a> FencedPush<'a> {
         )
     }
 
-    /// Stops a worker that the remote admits only because the remote has lost a fence. A refusal or
-    /// a replay that changes nothing is passed on, because it says whether the intent took effect.
+    /// Refuses the certificate if this clone has seen a higher fence, which the remote must then
+    /// have lost. The check is skipped if the decision is a refusal or a replay that changes
+    /// nothing, because that answer tells the caller whether the intent took effect.
     fn check_memory(&self, decided: &Transition) -> Result<(), PushError> {
         let is_barrier = matches!(self.action, Action::Barrier { .. });
         match decided.next.is_some() || is_barrier && decided.answer.is_ok() {
@@ -270,9 +274,10 @@ impl<'a> FencedPush<'a> {
         }
     }
 
-    /// Fetches the fence and the floor. A server does not list its refs atomically. So for a
-    /// scope's first write, the floor is valid only if the fence's commit was `known` before the
-    /// fetch began.
+    /// Fetches the fence and the floor. A server does not list its refs atomically, so the floor
+    /// may be older than the fence. A scope's first write depends on the floor. For that write, the
+    /// fetch is repeated until it returns a fence commit that was already `known` before the fetch
+    /// began.
     async fn fetch_after(&self, mut known: Option<String>) -> Result<RemoteFence, PushError> {
         for _ in 0..TRIES_MAX {
             let seen = self.remote.fetch().await?;
@@ -319,7 +324,8 @@ impl<'a> FencedPush<'a> {
         decided.heed(seen.notice.state.as_ref(), certificate)
     }
 
-    /// Raises the scope's notice. If that fails, the next try repeats it.
+    /// Raises the scope's [notice](crate::fence::notice_ref). If that push fails, the caller's next
+    /// try repeats it.
     async fn raise_notice(&self, seen: &RemoteFence) -> Result<(), PushError> {
         let Pusher {
             scope, certificate, ..

@@ -63,7 +63,8 @@ impl Descendants {
         }
     }
 
-    /// Whether descendants may be left when the root has no child.
+    /// Whether the descendants are tracked by scanning. In that case, some may still be running
+    /// when the root has no child left.
     pub(crate) fn are_tracked(&self) -> bool {
         self.lineage.is_some()
     }
@@ -108,8 +109,8 @@ impl Descendants {
 
     /// Asks the command's process group and [the orphans](Self::poll) to end.
     ///
-    /// Other groups are left to their parents. An init process or another `run` passes the signal on,
-    /// and a second one would abort its child's cleanup.
+    /// Other process groups are not signalled. Their parent, such as an init process or a nested
+    /// `run`, forwards the signal itself, and a second signal would abort the child's cleanup.
     pub(crate) fn ask_to_end(&mut self, signal: Signal) {
         self.signal_group(signal);
         self.asked = Some((signal, vec![self.group]));
@@ -125,8 +126,8 @@ impl Descendants {
         self.asked.as_ref().map(|(signal, _)| *signal)
     }
 
-    /// Looks for new descendants, and passes the request to end on to each group in which a process
-    /// has lost its parent since. Call this regularly.
+    /// Looks for new descendants. If the tree has been asked to end, also sends that signal to each
+    /// process group in which a process has been orphaned since then. Call this regularly.
     pub(crate) fn poll(&mut self) {
         if self.asked.is_some() {
             self.scan();
@@ -163,8 +164,8 @@ impl Descendants {
         self.signal_group_of(&found, signal);
     }
 
-    /// Signals the command's group if it still has a member. Once the group is empty, its id may be
-    /// another group's.
+    /// Signals the command's process group, but only if it still has a member. Once the group is
+    /// empty, the system may reuse its id for another group.
     fn signal_group_of(&self, found: &[Pid], signal: Signal) {
         if !lists_processes() || found.iter().any(|process| self.is_in_group(*process)) {
             _ = kill_process_group(self.group, signal);
@@ -194,8 +195,9 @@ impl Descendants {
         let mut spared = Vec::new();
         let mut wrappers = None;
         let found = self.walk(|descendants, process| {
-            // A gateway wrapper leads its own process group. So the command's group is never
-            // spared, and for most commands no file is read.
+            // A gateway wrapper always leads its own process group, so only such leaders are looked
+            // up in the open calls. The command's own group is therefore never spared, and for most
+            // commands no file is read.
             let is_leader = process != descendants.group && getpgid(Some(process)) == Ok(process);
             let list = || descendants.open_calls.wrappers();
             let is_spared = is_leader && wrappers.get_or_insert_with(list).contains(&process);

@@ -66,7 +66,7 @@ impl RunFileValues {
 }
 
 impl RunFolder {
-    /// How often the files are updated: once for each renewal of the shortest lease.
+    /// How often the files are updated. This is as often as the shortest possible lease is renewed.
     pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
     /// Creates the folder, with the grant's certificate and lease.

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 const DEFAULT: Duration = Duration::from_secs(10);
-/// A quarter of the TTL is reserved for the grace. Keepalives are sent every quarter, so the command
-/// is not stopped for a single late one.
+/// At most a quarter of the TTL is reserved for the grace period. A keepalive is sent every quarter
+/// of the TTL, so a single late keepalive does not end the command.
 const TTL_DIVISOR: u32 = 4;
-/// The longest grace once another holder may have the scope: enough for a clean exit, and short
-/// because two workers run at once.
+/// The longest grace period after the grant is lost. It is enough for a clean exit, but short,
+/// because the next holder may already be running.
 const LOST_MAX: Duration = Duration::from_secs(1);
 
 /// The time between TERM and KILL, which depends on why the command must end.

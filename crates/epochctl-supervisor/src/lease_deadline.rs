@@ -69,8 +69,9 @@ impl LeaseDeadline {
         Duration::from_millis(self.0.saturating_sub(boot_ms()))
     }
 
-    /// Whether a file that holds `written` needs rewriting. Each reading of the clock rounds
-    /// differently, so a slightly later deadline is not a renewal.
+    /// Whether a file that holds the deadline `written` must be rewritten with this deadline. A
+    /// deadline that is only slightly later does not count as a renewal, because each reading of
+    /// the clock is rounded differently.
     pub(crate) fn replaces(self, written: Self) -> bool {
         const ROUNDING_MS: u64 = 20;
         self.0 == 0 && written.0 != 0 || self.0 > written.0.saturating_add(ROUNDING_MS)

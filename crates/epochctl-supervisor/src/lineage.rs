@@ -51,8 +51,8 @@ impl Lineage {
 
     pub(crate) fn scan(&mut self) {
         let all = platform::processes(&self.mark);
-        // A listing without this process has failed, and must not look as if all members had
-        // exited.
+        // If the listing lacks this very process, the listing has failed. Ignore it, because it
+        // would look as if all members had exited.
         if all.iter().any(|process| process.id == getpid()) {
             // Ask the kernel which groups still exist. The listing is not atomic, and may miss a
             // whole group whose members fork and exit.
@@ -71,8 +71,8 @@ impl Lineage {
                 .any(|old| (old.id, old.started) == (process.id, process.started))
         };
         if self.scanned.elapsed() > GROUPS_VALID_FOR {
-            // Keep only the groups that still have a known member, or the command, which is the
-            // watchdog's only child.
+            // Keep a group only if it still contains a known member or the command itself. The
+            // command is recognised as the watchdog's only child.
             let proves =
                 |process: &Process| is_known(process) || process.parent == Some(self.watchdog);
             self.groups.retain(|group| {

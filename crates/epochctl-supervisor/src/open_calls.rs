@@ -26,8 +26,8 @@ const FOLDER: &str = "calls";
 /// command alive. It can delay one signal by this much.
 const LIST_WITHIN: Duration = Duration::from_millis(500);
 
-/// Creates the folder of open calls. Under another `run`, it is a link to the outer `run`'s folder,
-/// because both must spare a wrapper.
+/// Creates the folder of open calls. If this `run` is nested in another `run`, the folder is a link
+/// to the outer one's folder, because both must spare a wrapper that has an open call.
 pub(crate) fn create_folder(lease_file: &Path) -> io::Result<()> {
     let folder = lease_file.with_file_name(FOLDER);
     let outer = env::var_os(LEASE_VARIABLE).map(|lease| Path::new(&lease).with_file_name(FOLDER));

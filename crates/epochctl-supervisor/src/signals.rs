@@ -80,8 +80,8 @@ impl CaughtSignals {
         Ok(Self(caught))
     }
 
-    /// The next signal. A signal that is merely fatal by default is reported as TERM, because it
-    /// was not meant for a command.
+    /// Waits for the next signal. Signals that are caught only because they would kill this
+    /// process, such as ABRT, are reported as TERM, because they were not meant for the command.
     pub async fn next(&mut self) -> Signal {
         let named = Signal::from_named_raw(self.next_number().await);
         let meant = named
@@ -119,8 +119,9 @@ impl CaughtSignals {
 
 /// Stops this process as an uncaught TSTP does, and returns when it is continued.
 ///
-/// It raises TTOU, which has the same effect and is not caught. Unlike STOP, it does not stop a
-/// process in an orphaned group, which no shell could continue; then this returns at once.
+/// The function raises TTOU, which has the same effect and is not caught. Unlike STOP, TTOU does
+/// not stop a process in an orphaned process group, where no shell could continue it. In that case
+/// the function returns at once.
 pub(crate) fn stop_this_process() {
     // This fails only for an unknown signal.
     let _never_fails = raise(nix::sys::signal::Signal::SIGTTOU);

@@ -121,7 +121,8 @@ pub async fn supervise(
                 let left = session.left();
                 let is_stalled = session.is_stalled();
                 report(Intervention::EndingBeforeExpiry { left, is_stalled });
-                // The tree is killed then, even if the lease is renewed after all.
+                // Kill the tree when the current lease ends, even if the lease is renewed in the
+                // meantime.
                 kill.within(left);
             }
             signal = other_signals.next() => match signal {

@@ -32,7 +32,7 @@ use crate::watchdog::{self, KILL_INTERVAL, POLL_INTERVAL};
 pub struct ProcessTree<'a> {
     grant: &'a Grant,
     descendants: Descendants,
-    /// The descendants as this process inherits them if the watchdog dies. `None` without
+    /// The descendants that this process adopts if the watchdog dies. `None` on a system without
     /// subreapers.
     orphans: Option<Descendants>,
     /// The watchdog's id, or `None` once it is reaped.
@@ -196,8 +196,9 @@ impl<'a> ProcessTree<'a> {
             };
             match report {
                 None => self.link = None,
-                // Ignore reports once all have exited: the watchdog reports the end of its own
-                // grace as an expiry.
+                // Ignore reports once all processes have exited. After the link is closed, the
+                // watchdog runs its own grace period, and would report the end of that period as an
+                // expired lease.
                 Some(_) if self.code.is_some() => {}
                 Some(Report::AllExited(code)) if self.descendants.are_tracked() => {
                     self.early_code = Some(code);
@@ -323,8 +324,8 @@ async fn start_watchdog(
         .env(LEASE_VARIABLE, &files.lease)
         .env("EPOCH_PROGRESS_FILE", &files.progress)
         .env("EPOCH_SESSION", grant.session().hash().to_string())
-        // Both variables are secrets: another session's id, and the id that can take over this
-        // session.
+        // Remove two secrets from the environment: the id of another session, and the open id, with
+        // which the command could take over this session.
         .env_remove("EPOCHCTL_SESSION")
         .env_remove("EPOCHCTL_OPEN_ID")
         .spawn()?;

@@ -32,18 +32,20 @@ use crate::link::{self, Assignment, Report};
 use crate::platform::{self, is_stopped};
 use crate::signals::{CatchError, CaughtSignals};
 
-/// The watchdog's `argv[0]` and process name. It lacks "epochctl", so that a kill by that name
-/// spares it.
+/// The watchdog's `argv[0]` and process name. The name does not contain "epochctl", so that killing
+/// processes by that name does not kill the watchdog.
 const NAME: &str = "epoch-watchdog";
 
 /// The exit code for a failure of the supervisor itself, as in `env` and `timeout`.
 pub const FAILED: u8 = 125;
 
-/// How often `run` sends the deadline, and the watchdog checks the clock and that `run` is not
-/// stopped. Timers stop while the machine is suspended, but the lease keeps running.
+/// How often `run` sends the deadline. It is also how often the watchdog reads the clock and checks
+/// whether `run` is stopped. One long timer would not do, because timers stop while the machine is
+/// suspended, but the lease keeps running.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often KILL is repeated, for a descendant that was forked while the others were killed.
+/// How often KILL is repeated. Repeating it catches a descendant that was forked while the others
+/// were being killed.
 pub(crate) const KILL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The command line that starts a watchdog. `socket` is its end of the [`link`].
@@ -154,8 +156,9 @@ impl Watchdog {
             for event in first.into_iter().chain(events.try_iter()) {
                 match event {
                     Event::Deadline(deadline) => {
-                        // Never move the deadline back. A lost grant has no deadline, and `run`
-                        // itself then gives the command its grace.
+                        // Never make the deadline earlier. After a loss, `run` sends the deadline
+                        // 0, but the command must still get its grace period, which `run` itself
+                        // enforces.
                         self.deadline = self.deadline.max(deadline);
                         has_paused = false;
                     }
@@ -189,8 +192,9 @@ impl Watchdog {
             } else if (!has_paused || self.descendants.has_spared_call_ended())
                 && self.run.is_some_and(is_stopped)
             {
-                // While `run` is stopped it would not notice a revoke, so stop the descendants too.
-                // Report that last, so that `run` resumes them only after they were stopped.
+                // A stopped `run` would not notice a revoke, so stop the descendants too. Send the
+                // report only afterwards, so that `run` cannot resume them before they have been
+                // stopped.
                 has_paused = true;
                 self.descendants.signal(Signal::STOP);
                 link::send(&self.socket, &Report::Paused);
@@ -210,7 +214,8 @@ fn reap(command: Pid, events: &Sender<Event>) {
             Ok(Some((id, status))) if id == command && code.is_none() => {
                 if !status.stopped() {
                     code = Some(exit_code(status));
-                    // Stop blocking, to see whether anything else still runs.
+                    // The command has exited. Make the next wait non-blocking, to find out whether
+                    // other children are still running.
                     options = WaitOptions::NOHANG;
                 } else if !used_terminal && is_terminal_stop(status) {
                     used_terminal = true;

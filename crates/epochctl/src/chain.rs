@@ -28,8 +28,8 @@ pub(crate) struct ChainDocument {
     bundles: Vec<String>,
     #[serde(default)]
     statements: Vec<String>,
-    /// The newest bundle's number. Only a node's HTTP answer has this field. It reveals an answer that
-    /// is only one page of the chain.
+    /// The number of the chain's newest bundle. Only a node's HTTP answer has this field. If the
+    /// last of `bundles` has a lower number, the document is only one page of the chain.
     #[serde(default, skip_serializing)]
     sequence: Option<u64>,
 }

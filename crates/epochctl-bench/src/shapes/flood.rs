@@ -15,7 +15,8 @@ use crate::system::{Cluster, LeaseStore as _};
 /// The flooding client's number of concurrent callers, in each case. The scorecard shows the first
 /// case.
 const CALLERS: [usize; 2] = [256, 5_000];
-/// The fewest calls of the lone client in each case, so that its p99 rests on at least ten calls.
+/// The fewest calls that the lone client makes in each case. With this many, the slowest 1 %, which
+/// sets the p99, has at least ten calls.
 const CALLS_MIN: u64 = 1_000;
 
 const FLOOD_RATE: Figure = Figure::new("flood's rate", "1/s", Better::Higher);

@@ -21,7 +21,7 @@ use crate::system::{Cluster, Connection as _, NODES, System as _};
 use crate::{Settings, fill, machine, scopes};
 
 const LEVELS: [u64; 4] = [0, 100_000, 1_000_000, 5_000_000];
-/// The first format that allows the highest level.
+/// The first storage format that allows as many grants as the highest of [`LEVELS`].
 const FORMAT: u32 = 2;
 const CLIENTS: usize = 256;
 /// A generous estimate of one scope's memory on one node. It is used to skip a level that would
@@ -114,8 +114,9 @@ async fn grow(
     Ok(is_full)
 }
 
-/// Makes every node write a snapshot. Otherwise the state caches that the fill causes would be
-/// counted as caused by the load.
+/// Makes every node write a snapshot after the cluster was filled. Otherwise the nodes would write
+/// state caches for the new scopes during the measurement, and the report would attribute those to
+/// the load.
 async fn store_fill(cluster: &Cluster<Epochd>) -> Result<()> {
     let written = try_join_all((0..NODES).map(async |node| {
         let node = EpochdConnection::over(cluster.channel(node).await?);

@@ -129,7 +129,8 @@ impl Servers {
             }
         }
         let duration = settings.duration.unwrap_or(WINDOW.min(settings.window()));
-        // The warm-up begins with the first job, after the interpreter has started.
+        // Wait for the first job to finish, so that the interpreter's start-up is not part of the
+        // warm-up.
         load.window(&gauges, Duration::ZERO).await?;
         let warm_up_jobs = WARM_UP_JOBS * workers as u64;
         load.window_of(&gauges, duration / 3, warm_up_jobs).await?;

@@ -44,7 +44,7 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     let opening = connections.into_iter().map(async |connection| {
         let sent = epoch_clock::boot();
         let open = async |_| connection.clone().open_for(TTL).await;
-        // Failed opens are left out, because etcd refuses some on a very slow disk.
+        // Ignore sessions that fail to open, because etcd refuses some opens on a very slow disk.
         let sessions = join_all((0..SESSIONS_PER_STREAM).map(open)).await;
         (
             connection,

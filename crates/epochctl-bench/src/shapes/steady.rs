@@ -62,7 +62,8 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
         let window = load.window(&gauges, period);
         let (window, causes) = causes::during(window, &cluster.nodes, &settings.data).await?;
         let case = humantime::format_duration(period * number).to_string();
-        // The generator's work is always the same, so its cost shows the machine's speed.
+        // The load generator does the same work in every period, so a change in its CPU time shows
+        // a change in the machine's speed.
         let cpu = [Figure::SERVERS_CPU, Figure::GENERATOR_CPU];
         findings.add(&case, window.speed());
         findings.add(

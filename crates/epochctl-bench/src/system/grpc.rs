@@ -1,7 +1,8 @@
 //! A small gRPC client directly on HTTP/2, for the loads on both systems.
 //!
-//! The generator shares the cores with the servers. tonic's channel passes each call through three
-//! more tasks, and its CPU time would pull every ratio towards 1.
+//! tonic is not used, because its channel passes each call through three more tasks. The load
+//! generator shares the cores with the servers, so that extra CPU time would slow both systems, and
+//! make their results look more alike than they are.
 
 use std::future::poll_fn;
 

@@ -81,7 +81,7 @@ impl LeaseTable {
         servers.map(LocalPostgres::pid).collect()
     }
 
-    /// Fails if there is a standby, and commits do not wait for it.
+    /// If there is a standby, checks that commits wait for it.
     pub(crate) async fn check_synchronous(&mut self) -> Result<()> {
         if self.standby.is_none() {
             return Ok(());

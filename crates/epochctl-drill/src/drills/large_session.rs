@@ -40,8 +40,9 @@ async fn hoard(client: &Client, session: String, prefix: &str) -> Result<()> {
     calls.try_for_each_concurrent(CALLS_AT_ONCE, acquire).await
 }
 
-/// Waits until no scope with this prefix is held or, with `delayed`, until none is in its lock
-/// delay. Fails only if there is no progress.
+/// Waits until no scope with this prefix is held. If `delayed` is set, waits instead until no such
+/// scope is in its lock delay. The time-out applies to each scope separately, so the wait fails
+/// only if it makes no progress.
 async fn until_none(client: &Client, prefix: &str, delayed: bool) -> Result<()> {
     let request = v1::ListRequest {
         prefix: prefix.to_owned(),

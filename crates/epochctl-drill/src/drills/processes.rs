@@ -8,7 +8,8 @@ use crate::load::TTL;
 use crate::own::OwnCluster;
 use crate::run::Run;
 
-/// Expects a later leadership than `before` among the running nodes.
+/// Expects that the running nodes elect a leader whose term and id, as a pair, are higher than
+/// `before`. Then expects that grants resume.
 async fn expect_election(run: &Run, own: &OwnCluster, before: (u64, u64)) -> Result<()> {
     let elected = async {
         let now @ (term, node) = own.leadership_among(&own.running()).await?;
@@ -44,7 +45,8 @@ pub(super) async fn cluster_kill(run: &mut Run, own: &mut OwnCluster) -> Result<
         for id in &nodes[..count] {
             own.kill(*id)?;
         }
-        // Only a bare majority returns at first, so the old leader is part of any election.
+        // Restart only enough nodes for a majority, including the old leader. No election can then
+        // succeed without the old leader's vote.
         for id in &nodes[..count - 1] {
             own.start_node(*id)?;
         }

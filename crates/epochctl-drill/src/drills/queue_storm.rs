@@ -75,7 +75,7 @@ impl Storm {
             if number % DEAD_EVERY == 0 {
                 dead.spawn(die_waiting(caller, scope));
             } else {
-                // A refused waiter ends the drill at once, and says why.
+                // If a waiter is refused, end the drill at once with that waiter's error.
                 waiters.spawn(async move {
                     log.watch_over(take_turn(caller, scope).await)
                         .context("a waiter failed")

@@ -54,8 +54,8 @@ pub(super) async fn node(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     own.kill(lost)?;
     blocking(|| roll_back(own, lost))?;
     let (_, leader) = own.leadership_among(&own.running()).await?;
-    // The leader received the acknowledgements that the rollback lost. With the leader dead, the
-    // third node must know about them.
+    // The rolled-back node has forgotten entries that it acknowledged to the leader. Kill the
+    // leader, to check that the third node also knows about those acknowledgements.
     run.log
         .fault(format!("leader {leader} is killed, and node {lost} starts"));
     own.kill(leader)?;
@@ -105,7 +105,8 @@ pub(super) async fn node(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
 }
 
 pub(super) async fn cluster(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
-    // The cluster remembers the last epoch only of a scope that is held.
+    // Hold a scope while the disks are copied, because the cluster remembers a scope's last epoch
+    // only while the scope is held.
     let scope = run.new_scope("witness")?;
     let witness = run.caller.open(12 * TTL).await?;
     let copied = witness.acquire(&scope, 1, None).await?;
@@ -178,7 +179,8 @@ pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Res
     };
     let saved_ms = epoch_clock::unix_ms();
     let mut holders: Vec<(RecordedSession, HeldGrant)> = Vec::new();
-    // The second restore has clocks that are behind the first, so only the root key orders them.
+    // In the second restore, the clocks are set behind those of the first restore. So only the root
+    // key, and not the time, can show which restore is the later one.
     for skew_ms in [None, Some(0), Some(-2_000)] {
         if let Some(skew_ms) = skew_ms {
             run.finish_load().await?;

@@ -60,7 +60,8 @@ pub(super) async fn run(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
 }
 
 async fn without_new_connections(run: &Run, own: &mut OwnCluster, writers: &Writers) -> Result<()> {
-    // After this cut, the leader reopens only the connections that small entries need.
+    // Cut all connections. While there are only small log entries, the leader does not reopen the
+    // connections for large ones.
     own.proxies.cut();
     run.calm().await?;
     let (_, leader) = own.leadership().await?;

@@ -20,9 +20,10 @@ use crate::run::Run;
 
 /// Far more changes than one replacement takes.
 const CHANGES_MAX: usize = 20;
-/// How often a pair of runs is interrupted at a random moment.
+/// How many times two concurrent runs of the command are interrupted at a random moment.
 const RANDOM_CUTS: usize = 8;
-/// About the time of one step, so that the cuts fall into different steps.
+/// The longest time before an interruption. It is about the length of one step of the command, so
+/// that the interruptions hit different steps.
 const CUT_AFTER_MS_MAX: u64 = 300;
 
 pub(super) async fn run(run: &mut Run, own: &mut OwnCluster) -> Result<()> {

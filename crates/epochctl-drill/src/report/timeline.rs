@@ -63,7 +63,8 @@ fn scaled(value: u64, max: u64, full: u32) -> u32 {
     u32::try_from(share).unwrap_or(full).min(full)
 }
 
-/// A logarithm in sixteenths of a doubling, which is 0 up to 0.25 ms.
+/// The position of a latency on the logarithmic axis. It is 0 up to 0.25 ms, and grows by 16 each
+/// time the latency doubles.
 fn log_of(us: u64) -> u64 {
     let whole = us.max(256).ilog2();
     u64::from(whole - 8) * 16 + (us.max(256) >> (whole - 4) & 15)

@@ -28,8 +28,8 @@ use serde_json::{Value, json};
 const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The time-out of a request. It allows for an admission webhook, which may take 30 s.
 const REQUEST_WITHIN: Duration = Duration::from_secs(40);
-/// The most conflicts of one write. Each is another command's successful write, and a command
-/// writes far fewer entries than this.
+/// How many conflicts one write may meet before it gives up. Each conflict means that another
+/// command has written an entry, and a command writes far fewer entries than this.
 const CONFLICTS_MAX: usize = 100;
 /// Kubernetes' limit for a DNS label, and for a label's value.
 const LABEL_BYTES_MAX: usize = 63;
@@ -204,8 +204,9 @@ impl Secrets {
             .body(patch.to_string())
     }
 
-    /// Reads a Secret. Only the API server's own `NotFound` gives `None`, because a missing record
-    /// permits forming a cluster.
+    /// Reads a Secret. Returns `None` only if the API server itself reports that this Secret is not
+    /// found. Any other 404 is an error, because a record that wrongly seemed to be missing would
+    /// allow a new cluster to be formed.
     async fn fetch(&self, secret: &str) -> Result<Option<Value>, SecretsError> {
         let request = self.client.get(format!("{}/{secret}", self.collection));
         match self.send(request).await? {

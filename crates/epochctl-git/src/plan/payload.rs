@@ -28,8 +28,8 @@ pub(crate) struct PushDetails {
 }
 
 impl PushPlan {
-    /// The digest of the push's payload: each target with its commit. So a retry may come from
-    /// another clone.
+    /// The digest of the push's payload, which lists each target ref with its commit. It does not
+    /// depend on local ref names, so a retry from another clone has the same digest.
     pub(crate) async fn payload(&self, git: &Git) -> Result<PayloadDigest, RepositoryError> {
         let mut payload = String::new();
         for refspec in &self.refspecs {

@@ -30,8 +30,9 @@ pub(super) fn check(git: &Git, remote: &str, refspec: &str) -> Result<(), PlanEr
         targets.extend(configured_targets(git, remote, refspec));
     }
     for target in &targets {
-        // A negative refspec would take the fence out of the push. And git completes `x-epoch/NAME`
-        // to the fence of that name.
+        // Refuse a target that can match a fence ref. That includes a negative refspec, which would
+        // remove the fence from the push, and the short name `x-epoch/NAME`, which git expands to
+        // the fence ref.
         if covers(target.trim_start_matches('^'), FENCE_REFS)
             || format!("refs/{target}").starts_with(FENCE_REFS)
         {
@@ -52,7 +53,7 @@ fn covers(target: &str, prefix: &str) -> bool {
     target.starts_with(prefix) || pattern.is_some_and(|(start, _)| prefix.starts_with(start))
 }
 
-/// The target that `push.default` gives a branch, if that is its upstream.
+/// The branch's upstream ref, if `push.default` says to push to the upstream. Otherwise `None`.
 pub(super) fn upstream_target<'a>(git: &'a Git, source: &str) -> Option<&'a str> {
     let branch = source.trim_start_matches("refs/heads/");
     match git.value("push.default") {

@@ -58,8 +58,8 @@ impl FenceRepository {
         Ok(Self { git, remote })
     }
 
-    /// Refuses at once a change that the hook would refuse. With the hook installed, changes need
-    /// write access to the server's folder.
+    /// Fails early if the change would be pushed to a server whose hook would refuse it. With the
+    /// hook installed, such changes must be made directly in the server's folder.
     pub(super) fn check_writable(&self, refs: &ListedRefs) -> Result<(), PruneError> {
         match self.remote.is_some() && refs.contains_key(GUARD_REF) {
             true => Err(PruneError::Guarded),
@@ -116,7 +116,9 @@ impl FenceRepository {
                 for change in
                     due.extract_if(.., |change| now.get(&change.name) != change.old.as_ref())
                 {
-                    // The ref has moved, unless this change succeeded and only its answer was lost.
+                    // The ref is no longer at its old commit. If it is at the new commit, this
+                    // change succeeded and only its answer was lost. Otherwise someone else has
+                    // moved the ref.
                     if now.get(&change.name) != change.new.as_ref() {
                         moved.push(change.name);
                     }

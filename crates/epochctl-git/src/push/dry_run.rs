@@ -56,8 +56,8 @@ impl FencedPush<'_> {
         Ok(targets)
     }
 
-    /// The refs that the push would update. Refspecs that delete are left out, because git lists
-    /// nothing at all if one of their refs is gone.
+    /// The refs that the push would update. Refspecs that delete a ref are left out of the dry run,
+    /// because git lists nothing at all if a ref to be deleted is already gone.
     pub(super) async fn planned_updates(
         &self,
         options: &[&str],

@@ -4,9 +4,9 @@
 //! same to the clone's copy. This memory only rises. It applies to all remotes, because one server
 //! can have many URLs, and a higher epoch at any of them shows that the grant has ended.
 //!
-//! Each fence is an empty file, `INCARNATION-EPOCH`. A ref would not do, because it could be
-//! pruned. Nor would a file that is rewritten: that needs a lock, with which a paused worker would
-//! block its successor.
+//! Each fence is an empty file, `INCARNATION-EPOCH`. It is not stored as a ref, because a ref could
+//! be pruned. It is not stored in one file that is rewritten, because that needs a lock, and a
+//! paused worker that held the lock would block its successor.
 
 use std::fs;
 use std::io::{self, ErrorKind};

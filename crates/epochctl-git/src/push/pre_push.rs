@@ -21,7 +21,8 @@ done
 grep -av ' refs/x-epoch/' | "$EPOCH_PRE_PUSH" "$@"
 "#;
 
-/// Sets the options for the server. An empty one drops those before it.
+/// Adds the settings to the command `push`. `for_server` has the push options (`-o`), of which an
+/// empty one cancels all earlier ones.
 pub(super) fn configure(
     remote: &GitRemote<'_>,
     push: &mut Command,

@@ -1,5 +1,6 @@
-//! Recovery from a push that only the fence shows as done. That is not proof: a server drops a
-//! hidden ref, or a ref from a shallow clone, and commits the rest of an atomic push.
+//! Handles a push that git reports as failed, although its commit is in the fence. That commit does
+//! not prove that the push succeeded: a server may drop a hidden ref, or a ref from a shallow
+//! clone, and still commit the rest of an atomic push.
 
 use super::error::PushError;
 use super::remote::RemoteFence;
@@ -16,10 +17,12 @@ impl FencedPush<'_> {
         pushed: &GitOutput,
         now: &RemoteFence,
     ) -> Result<(), PushError> {
-        // If a proxy repeats the request, the server rejects all refs, the fence too.
+        // "cannot lock" does not count as a rejection. If a proxy repeats a successful request, the
+        // server rejects all refs of the repeat with that message, including the fence.
         let is_rejected = pushed.says(&["[remote rejected]"]) && !pushed.says(&["cannot lock"]);
         let is_latest = now.commit() == Some(commit);
-        // The connection can also break after the server's report.
+        // Check whether the server reported success, because the connection can also break after
+        // that report.
         let is_reported = pushed.says(&[&format!("{commit} -> "), &format!("\t{commit}:")])
             && !pushed.says(&[" ! [", "!\t"]);
         if !is_rejected && (is_reported || !is_latest || self.is_on_remote().await?) {

@@ -17,7 +17,8 @@ use crate::remark::Remark;
 const NAMED_REFS_MAX: usize = 5;
 
 impl FencedPush<'_> {
-    /// Passes the fence's answer on, unless it is a replay of a different push.
+    /// Returns `accepted` unchanged, unless it reports a replay and the recorded push differs from
+    /// this push. That case is an error.
     pub(super) async fn confirm(
         &self,
         accepted: Accepted,

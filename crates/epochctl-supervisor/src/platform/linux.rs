@@ -72,7 +72,8 @@ pub(crate) fn processes(mark: &OsStr) -> Vec<Process> {
     ids_in("/proc").filter_map(read).collect()
 }
 
-/// Whether `/proc` is mounted, and for this PID namespace: another one's ids mean other processes.
+/// Whether `/proc` is mounted and belongs to this PID namespace. In another namespace's `/proc`,
+/// the same ids would refer to other processes.
 pub(crate) fn lists_processes() -> bool {
     fs::read_link("/proc/self").is_ok_and(|own| own == Path::new(&getpid().to_string()))
 }

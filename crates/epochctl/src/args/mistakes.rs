@@ -16,7 +16,8 @@ pub(crate) fn parse(epochctl: &Command, line: &[OsString]) -> Result<ArgMatches,
         Err(error) if error.use_stderr() => error,
         matches_or_help => return matches_or_help,
     };
-    // clap answers an empty line with the help, but it counts a set variable as an argument.
+    // Without arguments, clap should print the help. But it counts an environment variable that is
+    // set as an argument, so parse again without the variables.
     if line.len() == 1 {
         let without_variables = epochctl.clone().mut_args(|arg| arg.env(None));
         return without_variables.try_get_matches_from(line);
@@ -32,7 +33,8 @@ pub(crate) fn parse(epochctl: &Command, line: &[OsString]) -> Result<ArgMatches,
         .ok_or_else(|| explained(error, command, given))
 }
 
-/// `acquire` cannot wait for several scopes, so in `acquire a --wait forever` the last word is no scope.
+/// Whether the line names several scopes. `acquire` cannot wait for several scopes, so in
+/// `acquire a --wait forever`, the word `forever` must not be taken for a second scope.
 fn has_several_scopes(given: &ArgMatches) -> bool {
     matches!(given.try_get_raw("scopes"), Ok(Some(scopes)) if scopes.len() > 1)
 }

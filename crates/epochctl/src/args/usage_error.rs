@@ -33,8 +33,9 @@ pub(crate) fn usage_error(mut error: clap::Error) -> ExitCode {
     ExitCode::from(USAGE)
 }
 
-/// Hides a token or a key that clap has found in an unexpected place. A PEM key always is in such a
-/// place: it begins with dashes, so clap takes it for an unknown flag.
+/// Hides a token or a key that clap's error would quote as an unexpected argument. A PEM key on the
+/// command line always causes that error: it begins with dashes, so clap takes it for an unknown
+/// flag.
 fn hide_unexpected_secret(error: &mut clap::Error) {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
         if matches!(error.get(kind), Some(ContextValue::String(word)) if looks_secret(word)) {

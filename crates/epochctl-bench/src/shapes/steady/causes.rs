@@ -14,8 +14,8 @@ use crate::machine::{FlushProbe, Ticks};
 use crate::saves::Saves;
 use crate::system::epochd::Epochd;
 
-/// How often the disk is probed. A stall of 600 ms decides a minute's p99, and this interval is
-/// well below that.
+/// How often the disk is probed. A disk stall of 600 ms is enough to set the p99 of a whole minute,
+/// so the interval is well below 600 ms.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(50);
 
 const SLOWEST_FLUSH: Figure = Figure::cost("slowest fdatasync", "ms");

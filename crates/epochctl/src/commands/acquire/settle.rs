@@ -15,8 +15,8 @@ use crate::output::{remark, remark_if_unknown};
 /// An acquire of which several tries may have been sent.
 pub(super) struct SentAcquire<'a> {
     pub(super) client: &'a Client,
-    /// The request that cancels the request id, so that a late try is refused. For several scopes,
-    /// cancelling the first is enough.
+    /// The request that cancels the acquire's request id, so that the cluster refuses a try that
+    /// arrives late. For an acquire of several scopes, cancelling the first scope's id is enough.
     pub(super) cancel: v1::CancelWaitRequest,
     pub(super) wanted: Wanted<'a>,
 }
@@ -58,8 +58,8 @@ impl SentAcquire<'_> {
                 remark("the scopes were granted, and one has ended since. The session may still hold the others: release them, or close it");
                 error.into()
             }
-            // Any retry gets these answers once its grant or its session has ended, so the outcome is
-            // known.
+            // These refusals mean that the grant or the session has ended. Every other try would
+            // get the same answer, so the outcome is known.
             Some(Reason::EpochSuperseded | Reason::SessionExpired | Reason::IncarnationVoid) => {
                 error.into()
             }

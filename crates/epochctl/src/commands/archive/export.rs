@@ -159,8 +159,9 @@ impl Export<'_> {
         ))
     }
 
-    /// Fetches the checkpoint, and the chain up to the bundle of its signers. Returns `None` if the
-    /// node lacks that bundle, or if a witness has not cosigned yet and this is not the last try.
+    /// Fetches the checkpoint, and the chain of trust bundles up to the bundle that lists the
+    /// checkpoint's signers. Returns `None` if the node lacks that bundle. Unless this is the last
+    /// try, also returns `None` if a witness has not cosigned yet.
     async fn fetch_end(&self, is_last: bool) -> CliResult<Option<LogEnd>> {
         let request = v1::HistoryCheckpointRequest {};
         let mut reply = self.client.history_checkpoint(request).await?;
@@ -206,7 +207,7 @@ impl Export<'_> {
             entries: leaves,
         } = self.page(before).await?;
         if first > size {
-            // Pruning has passed the checkpoint.
+            // The node has meanwhile pruned its history beyond the checkpoint, so try again.
             return Ok(None);
         }
         let head = Head {

@@ -22,7 +22,7 @@ pub(super) fn open(path: &Path) -> CliResult<File> {
 
 /// An archive's text, whether or not gzip has compressed it.
 pub(super) fn text_of(file: File) -> io::Result<Box<dyn BufRead>> {
-    // The first byte of its magic, which no JSON text begins with.
+    // The first byte of gzip's magic number. No JSON text begins with this byte.
     const GZIP: u8 = 0x1f;
     let mut file = BufReader::new(file);
     Ok(match file.fill_buf()?.first() {

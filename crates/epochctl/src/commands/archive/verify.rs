@@ -52,7 +52,9 @@ impl VerifyArgs {
         let sources: Vec<_> = sources.collect::<CliResult<_>>()?;
         let logs = audit(&self.pin, &sources, Source::open);
         let logs = logs.map_err(|(source, error)| failed(source.path, &error))?;
-        // The audit accepts old bundles, so keys that were stolen and then retired could pass it.
+        // With `--bundle`, also require signatures by current keys. The audit alone accepts old
+        // bundles, so an archive signed with stolen keys would pass it even after those keys were
+        // retired.
         if let Some(bundle) = current.as_ref().and_then(|trust| trust.bundle())
             && let Some(last) = logs.last()
         {

@@ -16,8 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Waits until the client's node has applied every write that was acknowledged so far, and returns that
 /// log index.
 ///
-/// A node of an earlier version sends its state without checking that it is current. Also, the backup
-/// call would wait ten minutes for a quorum, while these calls end at the deadline.
+/// This is done before the backup call for two reasons. A node of an earlier version sends its
+/// state without checking that the state is current. And without a quorum, the backup call would
+/// wait ten minutes, whereas the calls here fail at the deadline.
 pub(super) async fn reach_current_node(client: &Client, deadline: Duration) -> CliResult<u64> {
     // Every version answers this call only after a quorum has confirmed the leader.
     let confirmed = v1::ListPermissionsRequest {
