@@ -7,21 +7,11 @@ import type { Sql } from 'postgres';
 import { isDisconnect } from '../../src/postgres/index.js';
 import { IS_LONG, until } from '../support/cluster.js';
 import { type Db, DRIVERS, ORMS } from './drivers.js';
-import { admin, client, opened, server, subject } from './stage.js';
+import { admin, client, opened, server, subject, TERMINATE } from './stage.js';
 
 type Work = (tx: Transaction) => Promise<unknown>;
 
 const LIMIT = { timeout: 120_000 };
-// Terminates the backends that are idle in a transaction, and waits until they are gone.
-// `pg_terminate_backend` itself can wait only from PostgreSQL 14 on.
-const TERMINATE = `DO $$
-  DECLARE idle int[] := ARRAY(SELECT pid FROM pg_stat_activity WHERE state LIKE 'idle in%');
-  BEGIN
-    PERFORM pg_terminate_backend(pid) FROM unnest(idle) pid;
-    WHILE EXISTS (SELECT FROM pg_stat_activity WHERE pid = ANY (idle)) LOOP
-      PERFORM pg_sleep(0.02), pg_stat_clear_snapshot();
-    END LOOP;
-  END $$`;
 const TERMINATE_SELF = 'SELECT pg_terminate_backend(pg_backend_pid())';
 
 const WAYS: Record<string, (g: Grant, db: Db, work: Work) => Promise<unknown>> = {

@@ -66,3 +66,14 @@ export async function replacedGrant(scope: string, { root }: Pick<Db, 'root'>): 
 export async function waitsForLock(): Promise<boolean> {
   return (await admin('SELECT 1 FROM pg_locks WHERE NOT granted')).length > 0;
 }
+
+// Terminates the backends that are idle in a transaction, and waits until they are gone.
+// `pg_terminate_backend` itself can wait only from PostgreSQL 14 on.
+export const TERMINATE = `DO $$
+  DECLARE idle int[] := ARRAY(SELECT pid FROM pg_stat_activity WHERE state LIKE 'idle in%');
+  BEGIN
+    PERFORM pg_terminate_backend(pid) FROM unnest(idle) pid;
+    WHILE EXISTS (SELECT FROM pg_stat_activity WHERE pid = ANY (idle)) LOOP
+      PERFORM pg_sleep(0.02), pg_stat_clear_snapshot();
+    END LOOP;
+  END $$`;

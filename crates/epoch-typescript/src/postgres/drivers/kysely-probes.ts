@@ -1,4 +1,4 @@
-// Only `kysely-deprecated.ts` loads this file, for a Kysely instance that was made without `kyselyDialect`.
+// Only `kysely-deprecated.ts` uses this file, for a Kysely instance that was made without `kyselyDialect`.
 //
 // Both pg and postgres.js 3 can end the process when a connection is lost, and Kysely keeps their
 // connection in a private field. To find that connection, this file sends an empty statement through Kysely.

@@ -3,7 +3,7 @@
 import { firstColumn, inTransactionAlready, replaceMethod } from './driver.js';
 import type { Driver, Observer } from './driver.js';
 import { type KyselyAccess, type KyselyConnection, rawQuery } from './kysely-connection.js';
-import { loadProbes, throughExecutor } from './kysely-deprecated.js';
+import { throughExecutor } from './kysely-deprecated.js';
 import { hasKyselyDialect, isPlaceholder, throughDialect } from './kysely-dialect.js';
 import { type Loan, ORIGINAL } from './loan.js';
 
@@ -17,9 +17,8 @@ export interface Kysely {
 }
 
 export function kysely(db: Kysely): Driver {
-  const isDeprecated = !hasKyselyDialect(db);
   // eslint-disable-next-line @typescript-eslint/no-deprecated -- Programs that pass such an instance must keep working.
-  const withAccess = isDeprecated ? throughExecutor(db) : throughDialect(db.withoutPlugins());
+  const withAccess = hasKyselyDialect(db) ? throughDialect(db.withoutPlugins()) : throughExecutor(db);
   let used: KyselyAccess | undefined;
   return {
     isPool: !db.isTransaction,
@@ -35,7 +34,6 @@ export function kysely(db: Kysely): Driver {
     connection: () => used && { identity: used.connection, observe: observe.bind(undefined, used.connection) },
     async transaction(work) {
       if (db.isTransaction) throw inTransactionAlready();
-      if (isDeprecated) await loadProbes();
       return db.transaction().execute(work);
     },
     async lend(loan, block) {
