@@ -139,7 +139,7 @@ impl Run<'_> {
             return Err(seen.changed());
         }
         let (certificate, peer_cas) = self.certify_peer(new, identity, peer_cas).await?;
-        let delivery = Delivery::Place {
+        let delivery = Delivery::Membership {
             certificate,
             peer_cas,
             place,

@@ -163,7 +163,7 @@ pub enum Delivery {
     /// A certificate for the node's server key, as PEM.
     ServerCertificate(String),
     /// What turns a waiting node into a member.
-    Place {
+    Membership {
         /// The certificate for the node's peer key, as PEM.
         certificate: String,
         /// The CAs of the node's peers, as PEM.
@@ -202,6 +202,17 @@ pub struct Founding {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_deliveries_of_a_released_epochctl_are_read_and_written_unchanged() {
+        for text in [
+            r#"{"server_certificate":"pem"}"#,
+            r#"{"membership":{"certificate":"a","peer_cas":"b","place":{"joiner":"token"}}}"#,
+        ] {
+            let delivery: Delivery = serde_json::from_str(text).unwrap();
+            assert_eq!(serde_json::to_string(&delivery).unwrap(), text);
+        }
+    }
 
     #[test]
     fn a_node_is_read_as_people_type_it() {

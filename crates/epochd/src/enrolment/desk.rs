@@ -167,14 +167,14 @@ impl Desk {
                 Ok(())
             }
             (
-                Delivery::Place {
+                Delivery::Membership {
                     certificate,
                     peer_cas,
                     place,
                 },
                 Stage::Waiting(folder, _),
             ) => folder.enrol(place, &certificate, &peer_cas),
-            (Delivery::Place { .. }, Stage::Enrolled(_)) => bail!("it is a member already"),
+            (Delivery::Membership { .. }, Stage::Enrolled(_)) => bail!("it is a member already"),
         }
     }
 }

@@ -52,7 +52,7 @@ async fn a_delivery_works_only_once_on_its_own_disk_and_under_the_secret() -> Re
     folder::copy(&data, &image)?;
     hosts.formed("").await?;
     let membership = |place| {
-        anyhow::Ok(Delivery::Place {
+        anyhow::Ok(Delivery::Membership {
             certificate: fs::read_to_string(data.join("tls/peer.pem"))?,
             peer_cas: fs::read_to_string(data.join("tls/peer-ca.pem"))?,
             place,
