@@ -69,8 +69,11 @@ pub fn looks_secret(text: &str) -> bool {
     // A JWT has dots too, but its last part is far longer than an extension.
     let has_extension = name.rsplit_once('.').is_some_and(|(_, end)| end.len() <= 8);
     let is_encoded = |byte: u8| byte.is_ascii_alphanumeric() || b"._-+=".contains(&byte);
+    let is_word =
+        |part: &str| part.len() <= 16 && part.bytes().all(|byte| byte.is_ascii_lowercase());
+    let is_file_name = has_extension || name.split(['-', '_']).all(is_word);
     let is_token =
-        name.len() >= SECRET_CHARACTERS_MIN && !has_extension && name.bytes().all(is_encoded);
+        name.len() >= SECRET_CHARACTERS_MIN && !is_file_name && name.bytes().all(is_encoded);
     let marks = ["-----BEGIN", "private_key\"", "Bearer ", "Authorization:"];
     is_token || marks.iter().any(|mark| text.contains(mark))
 }
@@ -158,6 +161,7 @@ mod tests {
         for path in [
             "token",
             "private_key.pem",
+            "/run/secrets/epochd-worker-token-for-nightly-reports",
             "/var/run/secrets/kubernetes.io/serviceaccount/token",
             "the-nightly-report-workers-credentials.token",
         ] {
