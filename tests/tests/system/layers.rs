@@ -253,21 +253,21 @@ fn crates_depend_downward_only_and_each_kind_of_violation_is_found() -> Result<(
     Ok(())
 }
 
-/// Each package that `program` needs, with its sets of features. A package can have two sets if a
-/// build script also uses it.
-fn features_in(program: &str) -> Result<BTreeMap<String, BTreeSet<String>>> {
-    let tree = "tree --locked --offline --edges normal,build --prefix none --format {p}|{f}|";
+/// Each package that `program` links, with its features.
+fn features_in(program: &str) -> Result<BTreeMap<String, String>> {
+    let tree =
+        "tree --locked --offline --edges normal,no-proc-macro --prefix none --format {p}|{f}|";
     let output = Command::new(env!("CARGO"))
         .args(tree.split(' ').chain(["--package", program]))
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "cargo tree failed: {errors}");
-    let mut packages = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut packages = BTreeMap::new();
     for line in String::from_utf8(output.stdout)?.lines() {
         let mut columns = line.rsplit('|').skip(1).map(str::to_owned);
         let (features, package) = columns.next().zip(columns.next()).context("no columns")?;
-        packages.entry(package).or_default().insert(features);
+        packages.insert(package, features);
     }
     Ok(packages)
 }
@@ -277,10 +277,7 @@ fn compiled_twice(first: &str, second: &str) -> Result<Vec<String>> {
     let of_second = features_in(second)?;
     let mut found = Vec::new();
     for (package, own) in features_in(first)? {
-        let Some(other) = of_second.get(&package) else {
-            continue;
-        };
-        if !own.is_subset(other) && !other.is_subset(&own) {
+        if let Some(other) = of_second.get(&package).filter(|other| **other != own) {
             found.push(format!("{package}: {first} {own:?}, {second} {other:?}"));
         }
     }
