@@ -28,7 +28,7 @@ def research(id: str) -> Iterator[str]:
     bind=True,
     acks_late=True,
     reject_on_worker_lost=True,
-    # Deliveries share one result, so the one without the scope must not fail. It comes back later.
+    # All deliveries share one result, so a delivery without the scope retries, and must not fail.
     autoretry_for=(epochd.ScopeHeld, epochd.GrantLost, epochd.Unavailable),
     default_retry_delay=10,  # below the broker's visibility time-out, or retries multiply
     max_retries=None,

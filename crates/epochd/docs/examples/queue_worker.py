@@ -10,5 +10,5 @@ def handle(id: str, deliveries: int, work: Callable[[], None], ack: Callable[[],
         with epochd.attempt(f"mail-queue/{id}", deliveries):
             work()  # each grant that it takes belongs to this attempt
     except epochd.AttemptReplaced:
-        return  # the message is the newer attempt's: neither delete nor release it
+        return  # a newer attempt owns the message: neither delete nor release it
     ack()

@@ -29,7 +29,7 @@ async def main() -> None:
         temporal,
         task_queue="reports",
         activities=[write_report],
-        plugins=[EpochdPlugin()],  # the one line
+        plugins=[EpochdPlugin()],  # ties each grant to its activity's attempt
     )
     await worker.run()
 
