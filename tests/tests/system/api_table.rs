@@ -163,7 +163,10 @@ async fn knows_field(client: &JsonClient, row: &ApiRow, name: &str) -> Result<bo
 async fn a_node_has_exactly_the_routes_methods_and_fields_of_the_table() -> Result<()> {
     const SOURCE: &str = include_str!("../../../crates/epochd-api/src/rpcs.rs");
     let routes = SOURCE.split('"').skip(1).step_by(2);
-    let routes: BTreeSet<_> = routes.filter(|text| text.starts_with('/')).collect();
+    // The source also has the parts of the gRPC methods' paths.
+    let is_json =
+        |text: &&str| text.starts_with('/') && *text != "/" && !text.starts_with("/epochd.v1.");
+    let routes: BTreeSet<_> = routes.filter(is_json).collect();
     let rows = rows()?;
     let in_table: BTreeSet<_> = rows.iter().map(|row| row.path.as_str()).collect();
     let plain = PLAIN.into_iter().map(|(_, path)| path).collect();
