@@ -62,8 +62,9 @@ pub enum Recovery {
 /// The opened stores, and a state from which the log continues.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The log. Apply its entries after the state once they are known to be committed. It may end
-    /// before the state, if the process died between receiving a snapshot and purging the log.
+    /// The log. The caller applies the entries that follow `state`, once they are known to be
+    /// committed. The log may end before the state's index, if the process died between receiving a
+    /// snapshot and purging the log.
     pub log: Log,
     /// The snapshots.
     pub snapshots: Snapshots,
@@ -82,8 +83,8 @@ pub struct Recovered {
 pub enum StateSource {
     /// No state was stored.
     Fresh,
-    /// The state cache, on top of its base snapshot. The variant keeps this name because the node's
-    /// log prints it.
+    /// The state came from the state cache, on top of its base snapshot. The variant is named
+    /// `Checkpoint` because the node prints this name in its log messages.
     Checkpoint,
     /// A snapshot.
     Snapshot,

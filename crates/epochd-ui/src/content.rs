@@ -10,7 +10,7 @@ use crate::scope::ScopePage;
 use crate::selection::Selection;
 use crate::timeline::Timeline;
 
-/// The part of a page that its stream keeps current.
+/// The part of a page that the page's event stream keeps up to date.
 pub(crate) enum Content {
     Overview(Selection),
     Scope(Scope, Box<Timeline>),

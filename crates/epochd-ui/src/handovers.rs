@@ -1,4 +1,4 @@
-//! The latest changes of holder, from grant events.
+//! Derives the latest changes of holder from grant events.
 
 use epoch_core::{AttemptNumber, Scope};
 use epochd_history::Cause;
@@ -7,7 +7,8 @@ use epochd_node::events::watch::WatchEvent;
 
 use crate::text;
 
-/// A scope passed from one holder to another, or from or to nobody.
+/// One change of a scope's holder. The scope may also have been free before the change, or be free
+/// after it.
 #[derive(Debug)]
 pub(crate) struct Handover {
     pub(crate) age: String,

@@ -1,4 +1,4 @@
-//! Rendering a template, and an error as a page.
+//! Renders templates, and turns errors into pages.
 
 use askama::Template;
 use axum::http::{StatusCode, Uri, header};
@@ -34,7 +34,7 @@ struct RefusalPage {
     query: String,
 }
 
-/// An error as a page, with the sign-in form if that would help.
+/// Renders an error as a page. The page includes the sign-in form if signing in would help.
 pub(crate) fn refusal(api: &Api, uri: &Uri, error: ApiError) -> Response {
     let is_unknown = error.reason == Reason::Unauthenticated;
     let is_first_visit = is_unknown && api.credential == Credential::None;

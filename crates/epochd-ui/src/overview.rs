@@ -1,5 +1,5 @@
-//! What the overview page shows: the part of this node's state that one viewer may see. No peer is
-//! asked, so the page works without a leader. The rows hold only display texts, so no session id
+//! The content of the overview page: the part of this node's state that one viewer may see. No peer
+//! is asked, so the page works without a leader. The rows hold only display texts, so no session id
 //! can reach a template.
 
 use std::cmp::Reverse;
@@ -146,7 +146,7 @@ impl Overview {
     }
 }
 
-/// One page of held scopes, and where the next one continues.
+/// Returns one page of held scopes, and the position at which the next page continues.
 fn held_scopes(
     state: &State,
     visible: &VisibleScopes,

@@ -71,8 +71,8 @@ impl<'a> ScopePage<'a> {
         }
     }
 
-    /// The scope's name without the stray characters that pasting may have added. Spaces are valid
-    /// in a scope, so the page only suggests this name.
+    /// Returns the scope's name without the stray characters that pasting may have added. Spaces
+    /// are valid in a scope, so the page only suggests this name.
     fn trimmed(&self) -> Option<&str> {
         let name = self.state.scope.as_str();
         let trimmed =

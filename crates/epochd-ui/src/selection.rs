@@ -1,4 +1,4 @@
-//! Which scopes a viewer asks for, and which of them it may read.
+//! Determines which scopes a viewer asks for, and which of them the viewer may read.
 
 use axum::http::Uri;
 use epoch_core::{Principal, Scope};
@@ -47,7 +47,7 @@ impl Selection {
         })
     }
 
-    /// The selection as a URL query, with its question mark; empty if nothing is selected.
+    /// Returns the selection as a URL query, with its question mark; empty if nothing is selected.
     pub(crate) fn query(&self) -> String {
         match &self.scope {
             Some(scope) => scope_query(scope.as_str(), self.page.as_deref().unwrap_or_default()),
@@ -82,8 +82,9 @@ fn query(parameters: [(&str, &str); 2]) -> String {
     query
 }
 
-/// The selected scopes that a viewer may read, as prefixes. They are sorted and none begins with
-/// another, so their scopes follow each other in byte order.
+/// The selected scopes that a viewer may read, as a list of prefixes. The prefixes are sorted, and
+/// none begins with another. So listing the scopes of each prefix in turn gives all scopes in byte
+/// order.
 #[derive(Debug)]
 pub(crate) struct VisibleScopes(Vec<String>);
 

@@ -166,7 +166,7 @@ fn check_own_form(headers: &HeaderMap) -> Result<()> {
     }
 }
 
-/// The token in a form's body, which is encoded like a URL query.
+/// Returns the token in a form's body, which is encoded like a URL query.
 fn token_in(body: &JsonBody) -> Result<String> {
     #[derive(Deserialize)]
     struct Form {

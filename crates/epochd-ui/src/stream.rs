@@ -1,5 +1,5 @@
-//! The page's server-sent events: `overview` with the HTML, and `denied` before a stream ends because
-//! its viewer has lost access.
+//! Sends the page's server-sent events. The event `overview` carries the HTML. The event `denied`
+//! is sent just before a stream ends because its viewer has lost access.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -76,7 +76,8 @@ pub(crate) fn term(ttl: Ttl) -> String {
     humantime::format_duration(Duration::from_millis(ttl.ms())).to_string()
 }
 
-/// A label for the end of a grant, and what it means if the label does not say so.
+/// Returns a label for the cause of a grant's end, and an explanation if the label is not clear by
+/// itself.
 pub(crate) fn cause(cause: &str) -> (&str, &'static str) {
     match cause {
         "released" => (cause, "by its holder"),
@@ -111,7 +112,7 @@ pub(crate) fn count(number: impl ToString) -> String {
     text
 }
 
-/// The parts of a text, and whether each was between backticks.
+/// Splits a text at its backticks. Returns each part, and whether that part was between backticks.
 pub(crate) fn with_commands(text: &str) -> impl Iterator<Item = (&str, bool)> {
     text.split('`').zip([false, true].into_iter().cycle())
 }

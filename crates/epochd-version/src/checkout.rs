@@ -58,7 +58,7 @@ mod tests {
 
     const COMMIT: &str = "0123456789abcdef0123456789abcdef01234567";
 
-    /// The commit, and the names of the watched files, in a folder with these files.
+    /// Returns the commit, and the names of the watched files, in a folder with these files.
     fn head_in(files: &[(&str, &str)]) -> Option<(String, String)> {
         let root = tempfile::tempdir().unwrap();
         for (name, text) in files {

@@ -1,5 +1,6 @@
-//! A node that was started with a ticket. If its folder is empty, it waits to be enrolled in a
-//! cluster. It answers `epochctl cluster form` both while it waits and afterwards.
+//! The code for a node that was started with a ticket. If the node's folder is empty, the node
+//! waits to be enrolled in a cluster. It answers `epochctl cluster form` both while it waits and
+//! afterwards.
 //!
 //! Architecture invariant: only a folder that has never been a member's may wait, and it accepts
 //! only a delivery that was made for its own keys. So no node comes back empty under a used id.
@@ -55,8 +56,9 @@ pub async fn wait_if_empty(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Which interfaces the node listens on by default. A node with a ticket listens on all interfaces,
-/// because all hosts then share one settings file, and that file cannot name each host's interface.
+/// Returns which interfaces the node listens on by default. A node with a ticket listens on all
+/// interfaces, because all hosts then share one settings file, and that file cannot name each
+/// host's interface.
 pub(crate) fn interfaces(settings: &Settings) -> Interfaces {
     match settings.ticket {
         Some(_) => Interfaces::All,

@@ -30,7 +30,7 @@ use crate::settings::{Settings, SettingsError};
 /// Sockets that were bound before their node's start, by address.
 pub type BoundSockets = BTreeMap<String, TcpListener>;
 
-/// Which interfaces a listener without a setting uses.
+/// Which interfaces a listener uses if no setting gives its address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interfaces {
     /// The interface of the address by which the cluster knows the node.
@@ -102,7 +102,7 @@ enum ListenAddress {
 }
 
 impl ListenPlan {
-    /// The plan for a node that the cluster knows by the addresses `own`.
+    /// Returns the plan for a node that the cluster knows by the addresses `own`.
     #[must_use]
     pub fn new(settings: &Settings, own: &Addresses, interfaces: Interfaces) -> Self {
         let defaults =
@@ -110,7 +110,8 @@ impl ListenPlan {
         Self::with_defaults(settings, defaults)
     }
 
-    /// The plan for a node that has no addresses yet. `ports` are the client, peer and admin port.
+    /// Returns the plan for a node that has no addresses yet. `ports` are the client, peer and
+    /// admin port.
     #[must_use]
     pub fn all_interfaces(settings: &Settings, ports: [u16; 3]) -> Self {
         Self::with_defaults(
@@ -206,7 +207,7 @@ impl ListenPlan {
 }
 
 impl Choice {
-    /// Returns the node's own address if it resolves to loopback, although it is not an explicit
+    /// Returns the node's own address if that address resolves to loopback but is not written as a
     /// loopback address.
     async fn name_on_loopback(&self) -> Option<String> {
         let ListenAddress::Own(address) = &self.place else {

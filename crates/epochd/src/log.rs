@@ -14,8 +14,8 @@ use self::queue::LineQueue;
 /// How long an exit waits for the last lines to be written.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
-/// Module names that operators' log filters may still use, each with the current target of that
-/// module's lines. The first match counts.
+/// Pairs of an older module name, which operators' log filters may still use, and the log target
+/// that the module's lines have today. The first match counts.
 const ALIASES: &[(&str, &str)] = &[
     ("epoch_consensus", "epochd_consensus"),
     ("epoch_store", "epochd_store"),

@@ -234,7 +234,8 @@ impl Server {
         self.serve(connections, listener, tls, Http2Limits::PEER, respond);
     }
 
-    /// What the client listener serves. Fuzz targets call it without a connection.
+    /// Builds the service that the client listener serves. Fuzz targets call this service without a
+    /// connection.
     ///
     /// # Errors
     /// Fails if the descriptors for gRPC reflection are damaged.

@@ -35,9 +35,9 @@ pub struct NodeArgs {
     /// The node's data folder. Without a ticket, `epochd init`, `join` or `restore` must have made it.
     #[arg(long, env = "EPOCHD_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// What `epochctl cluster ticket` prints. With it, a node with an empty folder waits for
-    /// `epochctl cluster form`. The node then listens on all interfaces, over TLS. Other users can
-    /// see a flag, so prefer the variable or the file.
+    /// The ticket that `epochctl cluster ticket` prints. With a ticket, a node whose folder is
+    /// empty waits for `epochctl cluster form`. The node then listens on all interfaces, over TLS.
+    /// Other users can see a flag, so prefer the variable or the file.
     #[arg(long, env = "EPOCHD_TICKET", hide_env_values = true)]
     ticket: Option<String>,
     /// A file with the ticket.
@@ -169,7 +169,8 @@ pub struct Settings {
     pub backups: Option<BackupSettings>,
     /// The history of grants.
     pub history: HistorySettings,
-    /// How long a task's highest attempt is kept after its last session.
+    /// How long a task's highest attempt number is remembered after the task's last session has
+    /// ended.
     pub task_retention: TaskRetention,
     /// What this node presents to token issuers.
     pub issuer_credentials: Vec<IssuerCredentials>,

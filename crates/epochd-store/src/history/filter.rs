@@ -30,7 +30,7 @@ pub(super) fn keys_of(grant: &LoggedGrant<'_>) -> impl Iterator<Item = Key> {
         .map(key)
 }
 
-/// The keys that a grant must have in the filter if it matches `query`.
+/// Returns the keys that the filter must contain if its block has a grant that matches `query`.
 pub(super) fn keys_for(query: &Query) -> Vec<Key> {
     let scope = match &query.scopes {
         Scopes::One(scope) => Some(scope.as_str()),

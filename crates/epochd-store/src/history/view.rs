@@ -14,7 +14,7 @@ const SEARCHED_BLOCKS_MAX: usize = 4_096;
 
 type Result<T> = std::result::Result<T, SegmentError>;
 
-/// Leaves that a history lacks, after its oldest one.
+/// A range of leaves that is missing from a history, somewhere after the history's oldest leaf.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
     /// The numbers of the missing leaves.

@@ -128,7 +128,8 @@ impl OpenError {
     }
 }
 
-/// Why a change was not acknowledged. Only after [`Self::Io`] may part of it be on disk.
+/// Why a change was not acknowledged. Part of the change may be on disk only if the error is
+/// [`Self::Io`].
 #[derive(Debug, thiserror::Error)]
 pub enum LogWriteError {
     /// An earlier write failed, so the disk's contents are unknown.

@@ -1,5 +1,5 @@
-//! Zeros ahead of the log's end. A flush that overwrites them does not grow the file, which saves
-//! the disk a metadata write.
+//! Writes zeros ahead of the log's end. A flush that overwrites these zeros does not grow the file,
+//! which saves the disk a metadata write.
 
 use std::io;
 use std::ops::Range;

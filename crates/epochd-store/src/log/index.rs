@@ -41,8 +41,8 @@ pub(super) struct EntryIndex {
     locations: VecDeque<EntryLocation>,
     purged: Option<Purged>,
     segments: BTreeMap<u64, SegmentFile>,
-    /// The running total of payload bytes, counted from the opening of the log, of the entries
-    /// below `first`.
+    /// The value that the running total of payload bytes had before the entry `first`. The total
+    /// counts from the opening of the log.
     bytes_before_first: u64,
     /// The payloads of the last `cache.len()` entries.
     cache: VecDeque<Bytes>,
@@ -148,14 +148,15 @@ impl EntryIndex {
         count.min(self.locations.len())
     }
 
-    /// The running total of payload bytes, counted from the opening of the log, of the entries
-    /// below `index`.
+    /// Returns the total payload bytes of the entries below `index`. The total counts from the
+    /// opening of the log.
     pub(super) fn bytes_before(&self, index: u64) -> u64 {
         let last = self.count_below(index).checked_sub(1);
         last.map_or(self.bytes_before_first, |at| self.locations[at].total_bytes)
     }
 
-    /// The entries of `range` that the log has, up to `bytes_max` but at least one.
+    /// Finds the entries of `range` that the log has. It returns as many as fit into `bytes_max`
+    /// bytes, but at least one.
     pub(super) fn find(&self, range: Range<u64>, bytes_max: u64) -> Vec<(u64, EntrySource)> {
         let uncached = self.locations.len() - self.cache.len();
         let mut found = Vec::new();

@@ -68,7 +68,8 @@ impl LogReader {
         self.index().purged().cloned()
     }
 
-    /// Payload bytes of the entries from index `from` on, to decide when a snapshot is due.
+    /// Returns the total payload bytes of the entries from index `from` on. Callers use this number
+    /// to decide when a snapshot is due.
     #[must_use]
     pub fn bytes_since(&self, from: u64) -> u64 {
         let index = self.index();

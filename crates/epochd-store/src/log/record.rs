@@ -30,7 +30,8 @@ pub(super) enum LogRecord {
     Committed(Bytes),
 }
 
-/// What a segment's first frame restates, so that older segments can be removed.
+/// The content of a segment's first frame. It restates the log's current state, so that older
+/// segments can be removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHead {
     pub(super) segment: u64,

@@ -32,8 +32,8 @@ pub(super) struct ScannedSegment {
     pub(super) last_frame_offset: u64,
 }
 
-/// What the scan expected at a place where it found an intact frame that does not fit the earlier
-/// frames.
+/// Says what the scan expected, in cases where it found an intact frame that does not fit the
+/// earlier frames.
 #[derive(Debug, thiserror::Error)]
 enum Expected {
     #[error("the head of segment {segment}")]

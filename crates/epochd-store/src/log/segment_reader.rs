@@ -111,7 +111,7 @@ impl<'a> SegmentReader<'a> {
         Err(OpenError::damaged(&self.file.path, offset, expected))
     }
 
-    /// The error for a fault that no crash explains.
+    /// Builds the error for a fault that a crash cannot have caused.
     pub(super) fn refuse(&self, offset: u64, fault: FrameFault) -> OpenError {
         let path = &self.file.path;
         match fault {

@@ -1,4 +1,5 @@
-//! Tests of the log as a whole: shared fixtures and ordinary use here, other subjects in modules.
+//! Tests the log as a whole. This file has the shared fixtures and the tests of ordinary use, and
+//! its modules cover the other subjects.
 
 mod crashes;
 mod damage;

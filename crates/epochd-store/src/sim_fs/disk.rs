@@ -1,4 +1,4 @@
-//! The simulated disk: its folders, and which of their names are durable.
+//! Simulates the disk. It tracks the folders, and which of the file names in them are durable.
 
 use std::collections::BTreeMap;
 use std::io;

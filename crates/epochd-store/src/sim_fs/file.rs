@@ -1,4 +1,5 @@
-//! One file: what a process reads, what the disk has, and the changes between them.
+//! Simulates one file. It tracks the contents that a process reads, the contents on the disk, and
+//! the changes between the two.
 
 use std::io;
 
@@ -20,7 +21,8 @@ enum UnsyncedChange {
 pub(super) struct FileContents {
     live: Vec<u8>,
     durable: Vec<u8>,
-    /// The changes from `durable` to `live`, unless a sync has failed.
+    /// The changes that turn `durable` into `live`. After a failed sync, some of them may be
+    /// missing.
     pending: Vec<UnsyncedChange>,
 }
 

@@ -29,7 +29,8 @@ fn read(fs: &SimFs) -> Vec<u8> {
     fs.read(&path("a")).unwrap()
 }
 
-/// The disks that a power failure leaves after `work` on a file that held `old`, over many seeds.
+/// Returns the disks that a power failure leaves after `work` on a file that held `old`, over many
+/// seeds.
 fn after_crashes(old: &[u8], work: impl Fn(&SimFs, &dyn File)) -> impl Iterator<Item = SimFs> {
     (0..200).map(move |seed| {
         let (fs, file) = with_file(seed, old);
@@ -38,7 +39,7 @@ fn after_crashes(old: &[u8], work: impl Fn(&SimFs, &dyn File)) -> impl Iterator<
     })
 }
 
-/// The texts that the file `a` can hold after `work` and a power failure, if it held `old`.
+/// Returns the texts that the file `a` can hold after `work` and a power failure, if it held `old`.
 fn texts_after(work: impl Fn(&SimFs, &dyn File)) -> Vec<String> {
     let texts = after_crashes(b"old", work).map(|fs| String::from_utf8(read(&fs)).unwrap());
     texts.collect::<BTreeSet<_>>().into_iter().collect()

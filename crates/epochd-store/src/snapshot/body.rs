@@ -1,4 +1,5 @@
-//! The bytes of a snapshot before its hash, from a file or as they arrive.
+//! Reads the part of a snapshot that precedes its trailing hash, either from a file or as the bytes
+//! arrive.
 
 use std::io::{self, BufRead, Read};
 use std::sync::Arc;

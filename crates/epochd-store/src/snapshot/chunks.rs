@@ -1,4 +1,4 @@
-//! A snapshot's file in chunks, to send it or to load it.
+//! Reads a snapshot's file in chunks, for sending or loading the snapshot.
 
 use std::io;
 use std::sync::Arc;

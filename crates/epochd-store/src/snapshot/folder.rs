@@ -17,7 +17,7 @@ pub(super) fn temp_name(number: u32) -> String {
     format!("{TEMP_PREFIX}{number}{TEMP_SUFFIX}")
 }
 
-/// The names of the snapshots, newest first. A malformed name is included too if it has the
+/// Returns the names of the snapshots, newest first. A malformed name is included too if it has the
 /// snapshots' prefix, so that a file renamed by hand does not make the folder look empty.
 pub(super) fn newest_first(fs: &dyn FileSystem, folder: &Path) -> io::Result<Vec<String>> {
     let mut names = names(fs, folder)?;
@@ -26,8 +26,8 @@ pub(super) fn newest_first(fs: &dyn FileSystem, folder: &Path) -> io::Result<Vec
     Ok(names)
 }
 
-/// The files in `folder` that are named as snapshots, newest first; none if there is no folder.
-/// Nothing is read or changed.
+/// Returns the files in `folder` that are named as snapshots, newest first; none if there is no
+/// folder. Nothing is read or changed.
 ///
 /// # Errors
 /// Returns any I/O error from the disk.

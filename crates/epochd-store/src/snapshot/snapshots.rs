@@ -13,8 +13,8 @@ use super::write::{Written, write};
 use super::{SnapshotFile, SnapshotMeta, folder};
 use crate::fs::FileSystem;
 
-/// How many snapshots are kept, so that damage to one loses nothing. The log is purged only
-/// below the older one.
+/// How many snapshots are kept. With two, damage to one snapshot loses nothing. The log is purged
+/// only below the older snapshot.
 pub const KEPT: usize = 2;
 
 /// A node's folder of snapshots. Clones share their state. Writing, receiving and opening are

@@ -1,4 +1,5 @@
-//! Tests of snapshots. By subject: files here, forged rows, and which snapshots are kept.
+//! Tests snapshots. This file covers the snapshot files, and its modules cover forged rows and
+//! which snapshots are kept.
 
 mod forged;
 mod kept;

@@ -76,7 +76,8 @@ pub fn write(
     })
 }
 
-/// Writes the header and the rows, each after its length. Returns their bytes without the lengths.
+/// Writes the header and the rows, each preceded by its length. Returns their total size in bytes,
+/// not counting the length fields.
 fn write_rows(out: &mut impl Write, state: &State, pace: &dyn Fn()) -> io::Result<u64> {
     let mut bytes = 0;
     for row in std::iter::once(StateHeader::encode(state)).chain(state.stored_rows()) {

@@ -1,4 +1,4 @@
-//! The rows that changed since a snapshot, and their merge with it.
+//! Collects the rows that changed since a snapshot, and merges them with that snapshot.
 
 use std::iter::Peekable;
 

@@ -41,7 +41,8 @@ fn contains_panic_of(thread: Option<&str>, sled_thread_died: &AtomicBool) -> boo
     }
 }
 
-/// How work failed in a thread that isolates sled's panics and hangs.
+/// Says how a piece of work failed. The work runs in its own thread, which isolates sled's panics
+/// and hangs.
 #[derive(Debug)]
 pub(super) enum SledFailure {
     /// The work returned an error.
@@ -59,7 +60,7 @@ impl From<SledFailure> for Unusable {
     }
 }
 
-/// Lets the work that `contained` runs in a thread report its progress to the caller.
+/// A handle through which the work in a `contained` thread reports its progress to the caller.
 #[derive(Debug)]
 pub(super) struct Steps {
     taken: SyncSender<()>,

@@ -21,8 +21,9 @@ const UNFINISHED_SUFFIX: &str = ".generating";
 /// The suffix of the marker file's name.
 const MARKER_SUFFIX: &str = ".opening";
 
-/// The file beside the state cache's folder that exists while a table is opened, read, made or removed.
-/// If a start finds it, the table is incomplete, or reading it may have killed the last process.
+/// Returns the path of the marker file, which lies beside the state cache's folder. The marker
+/// exists while a table is opened, read, made or removed. If a starting node finds the marker,
+/// either the table is incomplete, or reading the table may have killed the last process.
 #[must_use]
 pub fn marker_file(folder: &Path) -> PathBuf {
     Marker::beside(folder).path().to_path_buf()

@@ -1,4 +1,5 @@
-//! Tests of the state cache. By subject: ordinary use here, and damage.
+//! Tests the state cache. This file covers ordinary use, and the module `damage` covers damaged
+//! files.
 
 macro_rules! assert_matches {
     ($value:expr, $($pattern:tt)*) => {

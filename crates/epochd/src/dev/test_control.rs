@@ -1,4 +1,5 @@
-//! Requests that test fixtures make of a temporary cluster, and that no API offers.
+//! Serves the requests that test fixtures send to a temporary cluster. No API offers these
+//! requests.
 //!
 //! `epochd dev` reads these requests from its standard input, so only its parent can make them.
 
@@ -49,8 +50,8 @@ pub(super) async fn serve(servers: &[Server]) -> Result<()> {
 
 #[derive(Debug, Default)]
 struct TestControl {
-    /// For each record, the epoch under which a reset last erased it. This is needed because a
-    /// removed record still has a row in the state.
+    /// For each record, the epoch under which a reset last erased it. The state cannot show which
+    /// records are already erased, because a removed record still has a row there.
     erased: BTreeMap<Scope, Epoch>,
     /// The log index after the last reset.
     reset_at: u64,

@@ -37,7 +37,8 @@ pub(super) struct OwnPort {
 
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// The node waits for a cluster, on these client, peer and admin ports.
+    /// The node is waiting to be enrolled in a cluster. It listens on these client, peer and admin
+    /// ports.
     Waiting(Box<WaitingFolder>, [OwnPort; 3]),
     Enrolled(Identity),
 }
@@ -58,7 +59,8 @@ pub(crate) struct Desk {
 }
 
 impl Desk {
-    /// The desk of a node that is already a member; `None` if the node has no ticket.
+    /// Builds the desk of a node that is already a member. Returns `None` if the node has no
+    /// ticket.
     pub(crate) fn of_member(settings: &Settings, tls: &ClientTls) -> Result<Option<Arc<Self>>> {
         let Some(ticket) = &settings.ticket else {
             return Ok(None);
@@ -196,8 +198,8 @@ async fn respond(State(desk): State<Arc<Desk>>, sealed: Bytes) -> epochd_api::Re
         .map_err(|error| ApiError::new(Reason::Internal, error))
 }
 
-/// The addresses that a waiting node will have as a member. Fails if the node could not be reached
-/// at them, because it listens on other ports.
+/// Returns the addresses that a waiting node will have as a member. Fails if the node listens on
+/// other ports, so that it could not be reached at those addresses.
 fn addresses(listed: ListedNode, ports: &[OwnPort; 3]) -> Result<NodeAddresses> {
     let [_client, peer, admin] = ports;
     let on_same_host =

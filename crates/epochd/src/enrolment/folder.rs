@@ -1,4 +1,4 @@
-//! The data folder of a waiting node.
+//! Manages the data folder of a node that waits for enrolment.
 //!
 //! The node's keys are in `waiting/`. A delivery copies them to where a member keeps them, and
 //! writes the bootstrap file last. After a crash before that, the node waits again with the same
@@ -56,7 +56,7 @@ pub(super) fn erase_waiting_keys(data_dir: &Path) -> Result<()> {
     }
 }
 
-/// A folder with keys of its own, and no cluster.
+/// The data folder of a node that has generated its keys, but belongs to no cluster yet.
 #[derive(Debug)]
 pub(super) struct WaitingFolder {
     data_dir: PathBuf,

@@ -1,4 +1,5 @@
-//! What a waiting node serves: it is live, is not ready, and sends clients on to other nodes.
+//! Serves the listeners of a node that waits for enrolment. The node reports that it is live but
+//! not ready, and it sends clients on to other nodes.
 
 use std::fs::File;
 use std::path::Path;
@@ -31,7 +32,8 @@ use crate::listeners::{BoundSockets, ListenPlan, Listeners};
 use crate::settings::Settings;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the answer to the delivery, and other connections, may take to end.
+/// How long the node waits for its connections to end, including the one that carries the answer to
+/// the delivery.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 const NEXT_STEP: &str = "this node is empty, and waits for `epochctl cluster form`";
 const METRICS: &str = "\
@@ -120,7 +122,7 @@ async fn until_seeded(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Serves `routes` and the probes until `stop`, and closes the socket.
+/// Serves `routes` and the health probes until `stop` fires, and then closes the socket.
 async fn listen(
     name: &'static str,
     listener: TcpListener,

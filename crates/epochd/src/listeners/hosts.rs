@@ -1,4 +1,5 @@
-//! Whether an address is on this host, and whether the cluster is.
+//! Finds out whether an address is on this host, and whether the cluster's members are on this
+//! host.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

@@ -43,8 +43,8 @@ pub fn check(settings: &mut Settings) -> Result<(), SettingsError> {
     Ok(())
 }
 
-/// The port of a listen address. The check is laxer than for an address that others dial, because
-/// the resolver also accepts `0:7600` and `::1:7600`.
+/// Returns the port of a listen address. The check is laxer than for an address that others dial,
+/// because the resolver also accepts `0:7600` and `::1:7600`.
 pub(super) fn port_of(address: &str) -> Option<u16> {
     let (host, port) = address.rsplit_once(':')?;
     let fits = |letter: char| letter.is_ascii_alphanumeric() || "-_.:[]%".contains(letter);

@@ -17,8 +17,8 @@ const FROM_KERNEL: u32 = 1;
 /// The largest uevent that Linux writes.
 const UEVENT_BYTES_MAX: usize = 8 << 10;
 
-/// Each time the VM's generation id changes, restarts the node's quiet second, during which it
-/// takes no part in Raft. Never returns, even if uevents are unavailable.
+/// Each time the VM's generation id changes, restarts the node's quiet second: a period in which
+/// the node takes no part in Raft. This function never returns, even if uevents are unavailable.
 pub(crate) async fn run(consensus: Consensus) {
     let Err(error) = listen(&consensus).await;
     tracing::info!(%error, "no uevents: only a clock jump can reveal a rollback of this VM");

@@ -1,4 +1,4 @@
-//! Tests that need real nodes with their peer listeners, and a look inside them.
+//! These tests need both real nodes with peer listeners and access to the nodes' internal state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

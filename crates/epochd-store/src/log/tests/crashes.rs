@@ -1,5 +1,5 @@
-//! Random calls on a simulated disk that crashes or fails every few calls. Every acknowledged call
-//! must survive, and an unacknowledged one must survive whole or not at all.
+//! These tests make random calls on a simulated disk that crashes or fails every few calls. Every
+//! acknowledged call must survive, and an unacknowledged call must survive whole or not at all.
 //!
 //! `EPOCH_CRASHES` sets the number of crashes and `EPOCH_SEED` the seed. A failure prints the seed.
 

@@ -3,7 +3,8 @@
 use super::model::{LogCall, LogModel};
 use super::*;
 
-/// Calls that roll segments, truncate across them, and remove some.
+/// Returns a list of calls that begin new segments, truncate across segments, and remove some
+/// segments.
 fn calls() -> Vec<LogCall> {
     vec![
         LogCall::Vote(3),

@@ -1,5 +1,5 @@
-//! A log's bytes, checked into the repository. Any change of the format shows here, and logs written
-//! before it must stay readable.
+//! Compares a log's bytes with files that are checked into the repository. Any change of the format
+//! fails this comparison, and logs written before such a change must stay readable.
 //!
 //! `EPOCH_REWRITE_GOLDEN=1` rewrites the files for an intended change. That needs a new format
 //! version, and a reader for the old one.
@@ -7,9 +7,9 @@
 use super::model::{LogCall, run_all};
 use super::*;
 
-/// Calls that write every kind of record, in frames of one sector and of several. They also write
-/// two segment heads: the first has no records, and the second has every record that a head can
-/// have.
+/// Returns calls that write every kind of record, in frames of one sector and of several. They also
+/// write two segment heads: the first has no records, and the second has every record that a head
+/// can have.
 fn calls() -> Vec<LogCall> {
     vec![
         LogCall::Vote(5),

@@ -47,7 +47,8 @@ impl LogModel {
             .map_or(self.next(), |(index, _)| *index)
     }
 
-    /// What the log should hold after `call`; a flush also writes the committed mark.
+    /// Updates the model to what the log should hold after `call`. A call that flushes also writes
+    /// the committed mark.
     pub(super) fn apply(&mut self, call: &LogCall) {
         let next = self.next();
         match call {
@@ -93,8 +94,9 @@ impl LogModel {
         }
     }
 
-    /// What a crash during `call` may leave: nothing of it, all of it, or only a new segment's
-    /// head, which includes the committed mark.
+    /// Returns the states that a crash during `call` may leave. The call may have had no effect or
+    /// its full effect, or it may have written only a new segment's head, which includes the
+    /// committed mark.
     pub(super) fn after_crash_during(&self, call: &LogCall) -> Vec<Self> {
         let mut after = self.clone();
         after.apply(call);

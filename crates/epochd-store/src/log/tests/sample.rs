@@ -51,8 +51,8 @@ pub(super) fn reset_mark(fs: &SimFs) {
     SyncedMark::create(fs, folder()).unwrap();
 }
 
-/// Why the log is refused while `path` holds `bytes`. Checks that `inspect` gives the same error and
-/// that the file stays unchanged, then restores the file.
+/// Writes `bytes` to `path`, and returns the error with which opening then refuses the log. Checks
+/// that `inspect` gives the same error and that the file stays unchanged, then restores the file.
 pub(super) fn refusal(fs: &SimFs, path: &Path, bytes: &[u8]) -> OpenError {
     let original = fs.read(path).unwrap();
     fs.put(path, bytes).unwrap();
@@ -85,8 +85,8 @@ pub(super) fn frames(bytes: &[u8]) -> Vec<Range<usize>> {
     frames
 }
 
-/// Offsets in `range` worth testing: the header fields and the end byte of each sector, and a sample
-/// of the rest. The tests of `format` flip every bit of a frame.
+/// Returns offsets in `range` worth testing: the header fields and the end byte of each sector, and
+/// a sample of the rest. The tests of `format` flip every bit of a frame.
 pub(super) fn probes(range: Range<usize>) -> impl Iterator<Item = usize> {
     range.filter(|at| matches!(at % SECTOR, 0..=33 | 510..) || at % 37 == 0)
 }

@@ -4,7 +4,8 @@ use super::super::format::{FIRST_END, FrameKind, HEADER_BYTES, NEXT_END, SECTOR_
 use super::sample::*;
 use super::*;
 
-/// The segment as a crash during the write of its last frame can leave it, with a description.
+/// Returns the contents that the segment `valid` can have after a crash during the write of its
+/// last frame. Each comes with a description.
 fn torn_tails(valid: &[u8]) -> Vec<(Vec<u8>, String)> {
     let frame = frames(valid).pop().unwrap();
     let mut tails = Vec::new();

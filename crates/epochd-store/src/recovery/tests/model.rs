@@ -66,7 +66,8 @@ impl CommittedLog {
         self.step(index).1.clone()
     }
 
-    /// The state at `index`, and its changes since the state at `since`, or since the fresh one.
+    /// Returns the state at `index`, and its changes since the state at `since`. If `since` is
+    /// `None`, the changes are those since the fresh state.
     pub(super) fn changed(&self, since: Option<u64>, index: u64) -> (State, Changes) {
         let mut state = since.map_or_else(fresh_state, |since| self.state_at(since));
         state.track_changes();

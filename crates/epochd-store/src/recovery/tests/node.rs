@@ -1,4 +1,4 @@
-//! One node's storage through many crashes, with the checks that each start must pass.
+//! Takes one node's storage through many crashes, and checks the result of each start.
 
 use std::fmt::Debug;
 use std::fs;
@@ -38,7 +38,8 @@ pub(super) enum ExtraDamage {
     NewestSnapshot,
 }
 
-/// The cases that a run has reached. A run that misses one proves nothing about it.
+/// Records which cases a run has reached. A run proves nothing about a case that it has not
+/// reached.
 #[derive(Debug, Default)]
 pub(super) struct RunCoverage {
     from_state_cache: bool,

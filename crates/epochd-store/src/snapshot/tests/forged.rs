@@ -1,11 +1,12 @@
-//! Files with a valid checksum whose content no writer would produce.
+//! This file tests files with a valid checksum whose content no writer would produce.
 
 use epochd_machine::{Format, StateHeader};
 use sha2::{Digest, Sha256};
 
 use super::*;
 
-/// Why a file of these rows is refused, with `after` following the zstd frame.
+/// Builds a file from `rows`, with the bytes `after` following the zstd frame. Returns the reason
+/// for which that file is refused.
 fn refusal(rows: &[&[u8]], after: &[u8]) -> DamageKind {
     let mut bytes = header::encode(&meta(1), Format::FIRST).unwrap();
     bytes.extend(zstd::encode_all(&rows.concat()[..], 1).unwrap());

@@ -1,4 +1,4 @@
-//! Which snapshots are kept, and how far they allow the log to be purged.
+//! This file tests which snapshots are kept, and how far they allow the log to be purged.
 
 use super::*;
 use crate::SimFs;

@@ -1,4 +1,4 @@
-//! A damaged folder must load either a state that was saved, or nothing.
+//! This file tests that loading a damaged folder gives either a state that was saved, or nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +28,8 @@ fn a_state_cache_with_blobs_is_removed() {
     );
 }
 
-/// Installs a panic hook that, like a node's, survives the state cache's panics. Counts them.
+/// Installs a panic hook that lets the process survive the state cache's panics, as a node's hook
+/// does. Returns a counter of those panics.
 fn contain_panics() -> Arc<AtomicU64> {
     let contained = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&contained);
