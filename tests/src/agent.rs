@@ -1,5 +1,5 @@
-//! Driving an agent: a client process that reports each step as a line of JSON on stdout, and reads
-//! commands from stdin.
+//! Controls an agent. An agent is a client process that reports each step as a line of JSON on
+//! stdout, and reads commands from stdin.
 
 use std::process::{ExitStatus, Stdio};
 

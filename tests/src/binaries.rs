@@ -74,8 +74,9 @@ fn build(folder: &Path, targets: &str) -> Result<()> {
     Ok(())
 }
 
-/// A command that runs in the root of the checkout, without the variables that cargo and nextest set
-/// for a test. Some build scripts watch those variables, so a nested cargo would rebuild their crates.
+/// Returns a command that runs in the root of the checkout, without the variables that cargo and
+/// nextest set for a test. Some build scripts watch those variables, so a nested cargo would
+/// rebuild their crates.
 pub fn in_checkout(program: &str) -> Command {
     const PREFIXES: [&str; 4] = ["CARGO_MANIFEST_", "CARGO_PKG_", "NEXTEST", "OUT_DIR"];
     let mut command = Command::new(program);
@@ -89,8 +90,8 @@ pub fn in_checkout(program: &str) -> Command {
     command
 }
 
-/// The `epochd` of the earlier release that the upgrade tests start from: `ROLLING_UPGRADE_COMMIT` in
-/// `scripts/lib/common.sh`.
+/// Returns the `epochd` of the earlier release that the upgrade tests start from:
+/// `ROLLING_UPGRADE_COMMIT` in `scripts/lib/common.sh`.
 pub fn last_release() -> Result<PathBuf> {
     let path = env::var_os("EPOCHD_RELEASE_BIN");
     let advice = "EPOCHD_RELEASE_BIN is not set: run scripts/test slow";

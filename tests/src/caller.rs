@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 /// The longest that one gRPC try may take.
 const TRY_BOUND: Duration = Duration::from_secs(5);
 
-/// A gRPC channel to `url`, which connects at its first use.
+/// Returns a gRPC channel to `url`, which connects at its first use.
 pub fn channel(url: &str) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(url.to_owned())?.timeout(TRY_BOUND);
     Ok(endpoint.connect_timeout(TRY_BOUND).connect_lazy())

@@ -19,7 +19,8 @@ pub use crate::json::{array, number, text};
 use crate::json_client::JsonClient;
 use crate::scale;
 
-/// A [`LocalCluster`] whose folder is kept for debugging, unless [`unharmed`](Self::unharmed) passed.
+/// A [`LocalCluster`] with the tests' clients. Its folder is kept for debugging, unless the check
+/// [`unharmed`](Self::unharmed) has passed.
 #[derive(Debug)]
 pub struct Cluster {
     local: LocalCluster,

@@ -115,7 +115,7 @@ pub async fn early_write_with_barrier(cluster: &Cluster) -> Result<()> {
     scene.check(&b)
 }
 
-/// The command of an agent, without its resource.
+/// Builds the command that starts an agent. The caller adds the arguments that name the resource.
 fn agent_command(cluster: &Cluster, name: &str, scope: &str) -> Result<Command> {
     let mut command = Command::new(binary("report-agent")?);
     command.args(["--holder", name, "--scope", scope, "--ttl", TTL]);

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::json::{number, text};
 use crate::json_client::JsonClient;
 
-/// A grant in its own session, whose TTL is longer than the test.
+/// A grant that has a session to itself. The session's TTL is longer than the test.
 #[derive(Debug, Clone)]
 pub struct JsonGrant {
     /// The granted scope.
@@ -59,7 +59,7 @@ pub async fn take(client: &JsonClient, prefix: &str, count: u64) -> Result<BTree
     Ok(epochs)
 }
 
-/// The epochs of the held scopes that begin with `prefix`.
+/// Returns the epochs of the held scopes that begin with `prefix`.
 pub async fn held(client: &JsonClient, prefix: &str) -> Result<BTreeMap<String, u64>> {
     let rows = client.scopes(prefix, 1_000).await?;
     rows.iter()

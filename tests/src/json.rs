@@ -1,4 +1,4 @@
-//! The fields of a JSON object. An error shows the whole object.
+//! Reads the fields of a JSON object. An error message shows the whole object.
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;

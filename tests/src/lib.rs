@@ -46,7 +46,7 @@ pub mod waiter;
 pub use epoch_clock as clock;
 pub use epoch_launcher::{eventually, folder, ports, procfs, proxy, wait};
 
-/// The hash under which a cluster stores a bearer token.
+/// Returns the hash under which a cluster stores a bearer token.
 pub fn token_hash(token: &str) -> String {
     use base64::Engine as _;
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, token.as_bytes());

@@ -22,16 +22,16 @@ use crate::cluster::{Cluster, text};
 use crate::{clock, grants, seed, wait};
 
 const TTL: &str = "60s";
-/// The time between keepalives. It is far below [`TTL`], so that only a fault of the cluster can
-/// expire a session.
+/// The time between keepalives. It is far below [`TTL`], so that a session can expire only through
+/// a fault of the cluster.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// One in this many scopes is hot.
 const HOT_SHARE: usize = 50;
-/// The prefix of the scopes that the clients keep.
+/// The prefix of the scopes that the clients acquire and never release.
 const KEPT: &str = "keep/";
 
-/// Running clients, half over JSON and half over gRPC. A client fails if its session expires, or on
-/// any answer that no failover explains.
+/// A set of running clients, half of which use JSON and half gRPC. A client fails if its session
+/// expires, or if it gets an answer that a failover cannot explain.
 #[derive(Debug)]
 pub struct Load {
     workers: Workers<Certificate>,

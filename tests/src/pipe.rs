@@ -11,7 +11,8 @@ use rustix::io::ioctl_fionread;
 /// pages.
 const PAGE: usize = 4096;
 
-/// A pipe that is full from the start, for the stdout or stderr of a command that nobody reads.
+/// A pipe that is full from the start. As a command's stdout or stderr, it simulates output that
+/// nobody reads.
 #[derive(Debug)]
 pub struct FullPipe {
     reader: PipeReader,

@@ -1,4 +1,5 @@
-//! Batched calls without the client library, which would hide how each call was sent.
+//! Sends batched calls without the client library, because the library would hide how each call was
+//! sent.
 
 use anyhow::Result;
 use epoch_proto::batch::Batchable;

@@ -188,7 +188,8 @@ impl S3Proxy {
     }
 }
 
-/// A request whose client waits. Dropping it closes the connection without an answer.
+/// A request whose client is waiting for the answer. Dropping this value closes the connection
+/// without an answer.
 #[derive(Debug)]
 pub struct Exchange {
     /// The HTTP method, such as `PUT`.

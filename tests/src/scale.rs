@@ -1,4 +1,5 @@
-//! Bulk load over `epoch-client`'s plain calls: many held scopes, and churn over a pool of names.
+//! Creates bulk load through `epoch-client`'s plain calls. It either holds many scopes, or keeps
+//! acquiring and releasing names from a pool.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Sizes of tests, which `scripts/test soak` raises through the environment.
+//! Reads the sizes of tests from the environment, through which `scripts/test soak` raises them.
 
 use std::env;
 

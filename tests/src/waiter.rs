@@ -18,7 +18,7 @@ pub async fn start(endpoints: &str, holder: &str, scope: &str, ttl_seconds: u64)
     Ok(waiter)
 }
 
-/// The holders that wait for a scope, in order.
+/// Returns the holders that wait for a scope, in order.
 pub async fn queue(client: &JsonClient, scope: &str) -> Result<Vec<String>> {
     let query = [("scope", scope), ("queue_limit", "100")];
     let state = client.get("/v1/scope", &query).await?.ok()?;

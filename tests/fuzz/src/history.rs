@@ -14,7 +14,7 @@ use epochd_store::history::{Bounds, History};
 
 use crate::world::{ROOT, bundle, cluster, incarnation, key, pin, signed_by};
 
-/// The head of these lines of entries, signed by these nodes.
+/// Builds the tree head for `entries`, which has one entry on each line, and signs it as `nodes`.
 #[must_use]
 pub fn head(entries: &[u8], nodes: &[u8]) -> Head {
     let mut edge = Edge::default();
@@ -47,7 +47,8 @@ pub fn head(entries: &[u8], nodes: &[u8]) -> Head {
     }
 }
 
-/// An archive of these lines of entries, signed by a majority.
+/// Builds an archive from `entries`, which has one entry on each line. A majority of the nodes
+/// signs it.
 #[must_use]
 pub fn signed_archive(entries: &[u8]) -> Vec<u8> {
     let head = serde_json::to_vec(&head(entries, &[1, 2])).expect("JSON");

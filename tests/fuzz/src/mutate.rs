@@ -19,7 +19,7 @@ pub fn mutate(input: &[u8], max: usize, seed: u32) -> Option<Vec<u8>> {
     (changed.len() <= max && changed != input).then_some(changed)
 }
 
-/// The start, end and value of each JSON object in the input.
+/// Returns the start, end and value of each JSON object in the input.
 fn documents(input: &[u8]) -> Vec<(usize, usize, Value)> {
     let mut found = Vec::new();
     let mut at = 0;

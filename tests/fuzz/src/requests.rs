@@ -1,5 +1,5 @@
-//! Client requests to a real node that has no leader. Each request is routed and parsed, and then
-//! refused as unavailable.
+//! Sends client requests to a real node that has no leader. The node routes and parses each
+//! request, and then refuses it as unavailable.
 
 use std::sync::LazyLock;
 
@@ -68,7 +68,8 @@ impl LoneNode {
         })
     }
 
-    /// The response, with only the part of its body that is ready, because a watch never ends.
+    /// Sends a request, and returns the response with the part of its body that is ready. It does
+    /// not wait for the rest, because the body of a watch never ends.
     fn answer(&self, request: Request<Body>) -> (Response<()>, Vec<u8>) {
         self.runtime.block_on(async {
             let answering = self
@@ -90,7 +91,8 @@ impl LoneNode {
     }
 }
 
-/// An HTTP request: a line with method and target, header lines, an empty line, and the body.
+/// Sends the input as an HTTP request. The input has a line with the method and target, then header
+/// lines, an empty line, and the body.
 pub(crate) fn http(input: &[u8]) -> bool {
     let Some(request) = read(input) else {
         return false;
@@ -126,7 +128,7 @@ fn read(input: &[u8]) -> Option<Request<Body>> {
     request.body(body.into()).ok()
 }
 
-/// A gRPC call: a line with its path, then the message.
+/// Sends the input as a gRPC call. The input has a line with the call's path, and then the message.
 pub(crate) fn grpc(input: &[u8]) -> bool {
     let Some(at) = input.iter().position(|byte| *byte == b'\n') else {
         return false;

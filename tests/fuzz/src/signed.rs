@@ -34,7 +34,7 @@ pub(crate) fn certificate(input: &[u8]) -> bool {
     true
 }
 
-/// A certificate that two nodes have to sign, under a pinned root.
+/// Verifies the input as a certificate that needs two nodes' signatures, under a pinned root.
 pub(crate) fn quorum_certificate(input: &[u8]) -> bool {
     static VERIFIER: LazyLock<Verifier> = LazyLock::new(|| {
         let verifier = Verifier::pinned(trust());
@@ -72,7 +72,8 @@ fn assert_round_trip<E: std::fmt::Debug>(
     assert_eq!(again.claims(), certificate.claims());
 }
 
-/// Bundles separated by empty lines, offered one by one to a verifier that has pinned the root.
+/// Splits the input into bundles at empty lines, and offers them one by one to a verifier that has
+/// pinned the root.
 pub(crate) fn bundle(input: &[u8]) -> bool {
     let text = |part: &[u8]| world::text(TextKind::Bundle, part);
     let mut trust = Trust::new(pin());
@@ -135,7 +136,7 @@ pub(crate) fn statement(input: &[u8]) -> bool {
     true
 }
 
-/// A node's offer of a key, under the first bundle.
+/// Reads the input as a node's offer of a key, and checks it against the first bundle.
 pub(crate) fn key_offer(input: &[u8]) -> bool {
     let Some(text) = world::text(TextKind::KeyOffer, input) else {
         return false;
@@ -166,13 +167,13 @@ fn kid(part: &str) -> String {
     kid.expect("a signer's name").to_owned()
 }
 
-/// A holder's proof for one request, or its public key.
+/// Parses the input as a holder's proof for one request, or as a holder's public key.
 pub(crate) fn proof(input: &[u8]) -> bool {
     if let Ok(thumbprint) = Thumbprint::of_jwk(input) {
         assert_eq!(thumbprint.to_string().parse(), Ok(thumbprint));
         return true;
     }
-    // An input for a proof brings its own header, so `world::text` ignores the `TextKind`.
+    // The input for a proof includes its own header, so `world::text` ignores the `TextKind`.
     let Some(text) = world::text(TextKind::Certificate, input) else {
         return false;
     };
@@ -193,7 +194,8 @@ pub(crate) fn proof(input: &[u8]) -> bool {
     true
 }
 
-/// A ticket, a listed node, a TLS certificate, or the JSON of a request to a waiting node.
+/// Parses the input as a ticket, a listed node, a TLS certificate, or the JSON of a request to a
+/// waiting node.
 pub(crate) fn enrolment(input: &[u8]) -> bool {
     let secret = format!("epochd-forming-secret-{}", "A".repeat(43));
     let secret: FormingSecret = secret.parse().expect("a secret of zeros");

@@ -60,7 +60,8 @@ pub(crate) fn database_url(input: &[u8]) -> bool {
     true
 }
 
-/// A token, a certificate or settings, in any encoding. Only UTF-16 counts as accepted.
+/// Decodes the input as a text file of any encoding, such as a token, a certificate or settings.
+/// Only UTF-16 input counts as accepted.
 pub(crate) fn text_file(input: &[u8]) -> bool {
     let Ok(Cow::Owned(converted)) = to_utf8(input) else {
         return false;
@@ -154,8 +155,8 @@ pub(crate) fn retention(input: &[u8]) -> bool {
     true
 }
 
-/// A push as the hook receives it. No id or ref name that the hook passes on to git may contain a
-/// character that ends a word or a line.
+/// Parses the input as a push, in the form in which the hook receives it. The ids and ref names
+/// that the hook passes on to git must not contain a character that ends a word or a line.
 pub(crate) fn proc_receive(mut input: &[u8]) -> bool {
     let Ok(push) = Push::receive(&mut input, &mut Vec::new()) else {
         return false;

@@ -98,7 +98,7 @@ pub fn trust() -> Trust {
     trust
 }
 
-/// The payload signed by all these keys. `None` if they cannot compose a valid text.
+/// Signs the payload with all these keys. Returns `None` if they cannot compose a valid text.
 #[must_use]
 pub fn signed_by(kind: TextKind, numbers: &[u8], payload: &str) -> Option<String> {
     let signatures: Vec<_> = numbers
@@ -111,7 +111,7 @@ pub fn signed_by(kind: TextKind, numbers: &[u8], payload: &str) -> Option<String
     compose(kind, payload, &signatures).ok()
 }
 
-/// A compact JWS with any header and payload.
+/// Returns a compact JWS with any header and payload.
 #[must_use]
 pub fn forged(number: u8, header: &[u8], payload: &[u8]) -> String {
     let mut text = URL_SAFE_NO_PAD.encode(header);
@@ -121,7 +121,7 @@ pub fn forged(number: u8, header: &[u8], payload: &[u8]) -> String {
     text + "." + &signature
 }
 
-/// The signature of a text by the key of this number, as base64url.
+/// Returns the signature of a text by the key of this number, as base64url.
 #[must_use]
 pub fn signature(number: u8, signed: &str) -> String {
     let pair = Ed25519KeyPair::from_seed_unchecked(&[number; 32]).expect("a key");
@@ -172,7 +172,7 @@ pub fn decoded(segment: &str) -> String {
     String::from_utf8(bytes).expect("UTF-8")
 }
 
-/// A certificate that is bound to the holder's key, as text and verified.
+/// Returns a certificate that is bound to the holder's key, both as text and in verified form.
 #[must_use]
 pub fn bound() -> &'static (String, Certificate) {
     static BOUND: LazyLock<(String, Certificate)> = LazyLock::new(|| {

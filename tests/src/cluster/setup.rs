@@ -122,7 +122,7 @@ impl Cluster {
         self.local.forget(id).await
     }
 
-    /// The tests' view of a cluster that is bootstrapped.
+    /// Wraps a bootstrapped cluster for use by the tests.
     pub fn of(local: LocalCluster) -> Result<Self> {
         let nodes = local
             .ids()

@@ -124,7 +124,7 @@ impl Cluster {
         self.labelled_metric(id, name, &[]).await
     }
 
-    /// The value of the series that has all of `labels`, each written as `key="value"`.
+    /// Returns the value of the series that has all of `labels`, each written as `key="value"`.
     pub async fn labelled_metric(&self, id: u64, name: &str, labels: &[&str]) -> Result<u64> {
         let metrics = self.admin(id)?.get("/metrics", &[]).await?.ok_text()?;
         let prefix = format!("{name}{{");

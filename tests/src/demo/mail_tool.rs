@@ -1,5 +1,5 @@
-//! An MCP server with one tool, `send_mail`, and a client that calls it. Neither knows about
-//! epochs.
+//! This module defines an MCP server with one tool, `send_mail`, and a client that calls it.
+//! Neither knows about epochs.
 //!
 //! The server and the client speak MCP revision 2026-07-28, in which a call needs no handshake.
 

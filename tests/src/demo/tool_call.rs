@@ -1,4 +1,5 @@
-//! The scene with a resource that cannot fence: an MCP tool behind `epoch-gateway`.
+//! Plays the demo's scene in which the resource cannot check epochs itself. The resource is an MCP
+//! tool behind `epoch-gateway`.
 
 use anyhow::{Result, ensure};
 use epoch_launcher::gateway::LocalGateway;

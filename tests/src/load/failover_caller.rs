@@ -1,4 +1,5 @@
-//! Calls over plain JSON or gRPC, retried at one node after another until the answer is definite.
+//! Makes calls over plain JSON or gRPC, and retries each call at one node after another until the
+//! answer is definite.
 //!
 //! Unlike `epoch-client`, a caller ignores leader hints, so followers forward most of its calls.
 

@@ -19,8 +19,8 @@ use tokio::time::sleep;
 const TTL_MS: u64 = 5_000;
 const TTL: Duration = Duration::from_millis(TTL_MS);
 
-/// Opens `count` sessions that keep themselves alive, over eight clients. Each session holds one
-/// scope.
+/// Opens `count` sessions that keep themselves alive, spread over eight clients. Each session holds
+/// one scope.
 async fn live_grants(cluster: &Cluster, count: usize) -> Result<Vec<Grant>> {
     let clients: Vec<_> = (0..8)
         .map(|_| cluster.library_client())
@@ -49,8 +49,8 @@ async fn check_held(cluster: &Cluster, live: &[Grant]) -> Result<()> {
     Ok(())
 }
 
-/// Acquires a scope in a session that gets no keepalives. Returns when the open was acknowledged,
-/// in milliseconds since 1970.
+/// Acquires a scope in a session that gets no keepalives. Returns the time at which the opening of
+/// the session was acknowledged, in milliseconds since 1970.
 async fn abandon(cluster: &Cluster, scope: &str) -> Result<u64> {
     let client = cluster.leader_client().await?;
     let session = client.open("dead", &format!("{TTL_MS}ms")).await?;
@@ -59,7 +59,7 @@ async fn abandon(cluster: &Cluster, scope: &str) -> Result<u64> {
     Ok(opened_ms)
 }
 
-/// The times of the first `count` expiries, by scope.
+/// Returns the times of the first `count` expiries, by scope.
 async fn expiries(mut watch: RawWatch, count: u64) -> Result<BTreeMap<String, u64>> {
     let mut expiries = BTreeMap::new();
     while u64::try_from(expiries.len())? < count {
@@ -70,7 +70,7 @@ async fn expiries(mut watch: RawWatch, count: u64) -> Result<BTreeMap<String, u6
     Ok(expiries)
 }
 
-/// The times at which any node has logged `message`, in milliseconds since 1970.
+/// Returns the times at which any node has logged `message`, in milliseconds since 1970.
 fn logged_ms(cluster: &Cluster, message: &str) -> Result<Vec<u64>> {
     let mut times = Vec::new();
     for id in cluster.ids() {
@@ -83,7 +83,7 @@ fn logged_ms(cluster: &Cluster, message: &str) -> Result<Vec<u64>> {
     Ok(times)
 }
 
-/// The spans in which no leader served. Each span begins when the test ends a leadership
+/// Returns the spans in which no leader served. Each span begins when the test ends a leadership
 /// (`ended_ms`), or when a leader gives up because a restarted node is not back yet.
 fn leaderless_spans(cluster: &Cluster, mut ended_ms: Vec<u64>) -> Result<Vec<(u64, u64)>> {
     let served_ms: BTreeSet<_> = logged_ms(cluster, "serving")?.into_iter().collect();

@@ -1,4 +1,5 @@
-//! The table of calls in the API's document, compared with the proto and with a node.
+//! This file compares the table of calls in the API's documentation with the proto, and with a
+//! running node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,7 +94,7 @@ pub(crate) fn rows() -> Result<Vec<ApiRow>> {
     Ok(rows)
 }
 
-/// The request and response fields of each call of the proto.
+/// Returns the request and response fields of each call of the proto.
 fn calls() -> Result<BTreeMap<String, [BTreeSet<String>; 2]>> {
     let set = FileDescriptorSet::decode(epoch_proto::PUBLIC_DESCRIPTORS)?;
     let file = set.file.iter().find(|file| file.package() == "epochd.v1");

@@ -1,4 +1,5 @@
-//! Archives of real clusters. `epochd-history` tests the checks themselves, on forged archives.
+//! This file tests history archives that are exported from real clusters. `epochd-history` tests
+//! the archive checks themselves, on forged archives.
 
 mod export;
 mod outsider;

@@ -1,4 +1,4 @@
-//! Bad input gets the right reason, changes nothing, and crashes no node.
+//! This file tests that bad input gets the right reason, changes nothing, and crashes no node.
 //!
 //! JSON and gRPC requests share one parser. So the module `json` tests the bad values, and `grpc`
 //! tests only what its own encoding adds.

@@ -102,8 +102,8 @@ async fn calls_that_queue_hold_up_no_other_and_are_each_served() -> Result<()> {
     let client = scale::client(&cluster.endpoints())?;
     let sessions = try_join_all((0..21).map(|_| scale::open(&client, "host"))).await?;
     let (finish, finished) = tokio::sync::watch::channel(false);
-    // The scope is still free when the acquires arrive. So some of them find out that they must
-    // wait only after their entry is committed.
+    // The scope is still free when the acquires arrive. So some of the acquires learn only after
+    // their log entry is committed that they must wait.
     let waiters = sessions[1..].iter().map(async |session| {
         let grant = client.acquire(waiting(acquire("one", session, 1))).await?;
         finished.clone().wait_for(|it| *it).await?;

@@ -1,4 +1,5 @@
-//! `epochctl bench` at a tiny size. Its figures depend on the machine, so no figure is compared.
+//! This file runs `epochctl bench` at a tiny size. Its figures depend on the machine, so no figure
+//! is compared.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,7 +16,8 @@ use tokio::process::Command;
 
 const TINY: &str = "--clients 3 --held 100 --duration 100ms --repetitions 1";
 
-/// A folder for the nodes' data, which PostgreSQL's user can enter, and a folder for the report.
+/// Two folders: one for the nodes' data, and one for the report. PostgreSQL's user can enter the
+/// data folder.
 struct Folders {
     data: TempDir,
     out: TempDir,
@@ -45,7 +47,7 @@ impl Folders {
         Ok(command)
     }
 
-    /// The servers that have their data here, and whose arguments contain `part`.
+    /// Counts the running servers whose data is in this folder and whose arguments contain `part`.
     fn servers(&self, part: &str) -> Result<usize> {
         procfs::processes_with(&format!("{}/{part}", self.data.path().display()))
     }
@@ -245,7 +247,7 @@ async fn an_interrupted_bench_leaves_no_server() -> Result<()> {
     Ok(())
 }
 
-/// A script in `folder` that runs `real`, but fails if the first argument is `failing`.
+/// Returns a script in `folder` that runs `real`, but fails if the first argument is `failing`.
 fn broken(folder: &TempDir, real: &Path, failing: &str) -> Result<PathBuf> {
     let path = folder.path().join("broken");
     let script = format!("#!/bin/sh\n[ $1 = {failing} ] && echo out of luck && exit 1\nexec");

@@ -1,4 +1,5 @@
-//! `epochctl` against a running cluster: each command's flags, result and exit codes.
+//! This file tests `epochctl` against a running cluster: each command's flags, result and exit
+//! codes.
 
 mod history;
 mod newcomer;

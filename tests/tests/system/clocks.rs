@@ -24,7 +24,7 @@ fn restart(cluster: &mut Cluster, id: u64, skew_ms: i64) -> Result<()> {
     cluster.start_node(id)
 }
 
-/// Waits until a node reports this about its clock. Returns the whole report.
+/// Waits until a node reports the given `standing` for its clock. Returns the whole report.
 async fn clock_is(cluster: &Cluster, id: u64, standing: &str, knows_time: bool) -> Result<Value> {
     wait::until(&format!("node {id}'s clock is {standing}"), async || {
         let clock = cluster.client(id)?.without_retries().cluster().await?["clock"].take();

@@ -1,5 +1,5 @@
-//! An earlier leader's entry is committed only together with an entry of the current leader (Figure
-//! 8 of the Raft paper).
+//! This file tests that an earlier leader's entry is committed only together with an entry of the
+//! current leader (Figure 8 of the Raft paper).
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, number};

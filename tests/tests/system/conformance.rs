@@ -1,4 +1,5 @@
-//! The conformance suite on every guard, and the PostgreSQL guard's Rust interface.
+//! This file runs the conformance suite on every guard, and tests the PostgreSQL guard's Rust
+//! interface.
 
 mod batch;
 mod bypass;

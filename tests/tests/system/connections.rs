@@ -1,4 +1,4 @@
-//! Idle and unread connections lock nobody out, and the node closes them.
+//! This file tests that idle and unread connections lock nobody out, and the node closes them.
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::Cluster;

@@ -1,5 +1,5 @@
-//! Random damage to a data folder is either reported or harmless. The node never starts empty, and
-//! never exits without a message.
+//! This file tests that random damage to a data folder is either reported or harmless. The node
+//! never starts empty, and never exits without a message.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 const README: &str = include_str!("../../../README.md");
 
-/// The lines, without the times, epochs and node ids that differ between runs.
+/// Returns the lines, without the times, epochs and node ids that differ between runs.
 fn without_numbers(story: &str) -> Vec<String> {
     let story = story.replace(char::is_numeric, "");
     story.lines().map(|line| line.trim().to_owned()).collect()

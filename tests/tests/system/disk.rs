@@ -1,4 +1,5 @@
-//! Missing, damaged and full disks: a node is repaired from a peer, or it stops and says why.
+//! This file tests missing, damaged and full disks. A node is either repaired from a peer, or it
+//! stops and says why.
 
 use std::fs::{self, File};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The drills, as an operator runs them. Each drill must pass.
+//! These tests run the drills as an operator would. Each drill must pass.
 
 mod check;
 mod command_line;
@@ -20,7 +20,8 @@ use rand::RngExt as _;
 use serde_json::Value;
 use tokio::process::Command;
 
-/// `epochctl drill run` on a cluster of its own, with JSON output. Nothing listens at its endpoints.
+/// Builds an `epochctl drill run` command that starts its own cluster, and prints JSON. Nothing
+/// listens at the command's endpoints.
 fn on_own_cluster(drill: &str, out: &Path) -> Result<Command> {
     let unused = format!("127.0.0.1:{}", Ports::claim()?.client());
     let mut command = epochctl(&unused, ["drill", "run", drill, "-o", "json"])?;
@@ -36,7 +37,7 @@ fn size(short: usize, long: usize) -> Result<usize> {
     Ok(if is_long { long } else { short })
 }
 
-/// The checks of the first drill in a result.
+/// Returns the checks of the first drill in a result.
 fn checks(ran: &ProcessOutput) -> Result<Vec<Value>> {
     let checks = ran.json()?["drills"][0]["checks"].as_array().cloned();
     checks.with_context(|| format!("no checks in {ran:?}"))

@@ -1,5 +1,5 @@
-//! Long runs of many jobs on real processes. The runs are written in TypeScript, because they use
-//! BullMQ.
+//! These tests run many jobs for a long time on real processes. They are written in TypeScript,
+//! because they use BullMQ.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! `epochctl cluster form`, and nodes that wait for it.
+//! This file tests `epochctl cluster form`, and nodes that wait for it.
 
 mod deliveries;
 mod hosts;

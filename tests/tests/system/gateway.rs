@@ -1,4 +1,5 @@
-//! `epoch-gateway` as a process, between real grants and an upstream that records what reaches it.
+//! These tests run `epoch-gateway` as a process, with real grants and an upstream that records the
+//! requests that reach it.
 //!
 //! `site`, `process`, `upstream` and `answer` are the harness.
 

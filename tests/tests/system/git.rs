@@ -1,4 +1,4 @@
-//! `epochctl git` and `epochctl guard git`, with real git and a real cluster.
+//! This file tests `epochctl git` and `epochctl guard git`, with real git and a real cluster.
 
 mod arguments;
 mod coding_agent;

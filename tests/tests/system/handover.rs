@@ -1,4 +1,4 @@
-//! Planned leader changes, by an operator and by SIGTERM.
+//! This file tests planned leader changes, by an operator and by SIGTERM.
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, LeaderChange, array, number};

@@ -1,4 +1,4 @@
-//! What "ready" and "healthy" mean, and the warnings that come ahead of an outage.
+//! This file tests what "ready" and "healthy" mean, and the warnings that come ahead of an outage.
 
 mod readiness;
 mod rolling;
@@ -13,14 +13,14 @@ use epoch_tests::scale::{self, HoldPlan};
 use epoch_tests::wait;
 use serde_json::Value;
 
-/// A cluster that was bootstrapped by the last release, and whose nodes will run that release when
-/// they are started.
+/// Returns a cluster that was bootstrapped by the last release, and whose nodes will run that
+/// release when they are started.
 fn of_the_release(nodes: u16) -> Result<Cluster> {
     Cluster::of(LocalCluster::init(&last_release()?, nodes, &[])?)
 }
 
-/// A stopped cluster that has made a grant under the last release. Its nodes will run the current
-/// version when they are started.
+/// Returns a stopped cluster that has made a grant under the last release. Its nodes will run the
+/// current version when they are started.
 async fn upgraded(nodes: u16) -> Result<Cluster> {
     let mut cluster = of_the_release(nodes)?.started().await?;
     JsonGrant::acquire(&cluster.leader_client().await?, "old").await?;

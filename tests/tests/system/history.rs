@@ -1,4 +1,5 @@
-//! Every node's history agrees with what clients saw, whatever happened to the node.
+//! This file tests that every node's history agrees with what clients saw, whatever happened to the
+//! node.
 
 mod causes;
 

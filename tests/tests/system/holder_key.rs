@@ -1,4 +1,4 @@
-//! Each certificate of a session with a holder key names that key.
+//! This file tests that each certificate of a session with a holder key names that key.
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;

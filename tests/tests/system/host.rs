@@ -1,4 +1,5 @@
-//! A node on an unhelpful host: nobody reads its log, it may open few files, or it is stopped.
+//! This file tests a node under bad conditions: nobody reads its log, it may open only a few files,
+//! or it is stopped.
 
 use std::process::Stdio;
 
@@ -136,7 +137,8 @@ async fn loss_streams_leave_half_of_the_connections_for_keepalives() -> Result<(
     let client = cluster.client(1)?;
     let (mut open, mut path) = (Vec::new(), String::new());
     for number in 0..576 / 2 {
-        // A single session may not have all the loss streams, so open a new session now and then.
+        // One session is not allowed to use all of a node's loss streams, so open a new session now
+        // and then.
         if number % 50 == 0 {
             path = format!("/v1/sessions/{}/losses", client.open("a", "1h").await?);
         }

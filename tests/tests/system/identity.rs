@@ -1,4 +1,5 @@
-//! Login by workload identity, with a local issuer. `packaging/identity.sh` uses a Kubernetes API server.
+//! This file tests login by workload identity, with a local issuer. `packaging/identity.sh` tests
+//! it with a Kubernetes API server.
 
 mod cost;
 mod discovery;
@@ -22,7 +23,8 @@ use self::signer::JwtSigner;
 const OPERATOR_TOKEN: &str = "the-operator";
 const SUBJECT: &str = "system:serviceaccount:agents:worker";
 
-/// A closed cluster with the rule `pods`, under which the issuer's tokens are the principal `worker`.
+/// A cluster that requires permissions. Its identity rule `pods` maps the issuer's tokens to the
+/// principal `worker`.
 struct IdentityRig {
     cluster: Cluster,
     issuer: LocalIssuer,
@@ -94,7 +96,7 @@ impl IdentityRig {
         self.post("/v1/identity/put", changed(rule, changes)).await
     }
 
-    /// Claims like those of a pod's projected token, with `changes` applied.
+    /// Returns claims like those of a pod's projected token, with `changes` applied.
     fn claims(&self, changes: Value) -> Value {
         let named = |name| json!({"name": name, "uid": uuid::Uuid::new_v4()});
         let claims = json!({

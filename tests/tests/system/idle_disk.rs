@@ -1,4 +1,4 @@
-//! The status follows the disks of a cluster that nobody writes to.
+//! This file tests that the status follows the disks of a cluster that nobody writes to.
 
 use anyhow::Result;
 use epoch_proto::health::FLUSH_HANGS_MS;

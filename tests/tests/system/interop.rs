@@ -32,7 +32,8 @@ async fn certificate(shell: &Shell, session: &str, flags: &str) -> Result<String
     Ok(text(&grant.await?, "certificate")?.to_owned())
 }
 
-/// What an outsider can make of a genuine certificate and the cluster's public keys.
+/// Returns the forgeries that an outsider can build from a genuine certificate and the cluster's
+/// public keys.
 async fn forgeries(shell: &Shell, genuine: &str) -> Result<Vec<String>> {
     let (signed, signature) = genuine.rsplit_once('.').context("no signature")?;
     let (header, payload) = signed.split_once('.').context("no payload")?;
@@ -184,7 +185,7 @@ async fn pyjwt_checks_the_proof_of_a_holders_key() -> Result<()> {
     let prove = |key, certificate| {
         format!("proof --holder-key {key} --method PUT --url {URL} --certificate {certificate}")
     };
-    // `epochctl` makes no proof that a resource would refuse.
+    // `epochctl` refuses to make a proof if a resource would reject that proof.
     for useless in [prove("other.pem", bound), prove("mine.pem", unbound)] {
         shell.run(useless).await?.exits(2, &[])?;
     }

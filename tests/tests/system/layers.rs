@@ -1,4 +1,4 @@
-//! Which crate may depend on which, and with which features.
+//! This file tests which crate may depend on which, and with which features.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -253,7 +253,7 @@ fn crates_depend_downward_only_and_each_kind_of_violation_is_found() -> Result<(
     Ok(())
 }
 
-/// Each package that `program` links, with its features.
+/// Returns each package that `program` links, with its features.
 fn features_in(program: &str) -> Result<BTreeMap<String, String>> {
     let tree =
         "tree --locked --offline --edges normal,no-proc-macro --prefix none --format {p}|{f}|";
@@ -272,7 +272,7 @@ fn features_in(program: &str) -> Result<BTreeMap<String, String>> {
     Ok(packages)
 }
 
-/// The packages that cargo would compile again for the second program.
+/// Returns the packages that cargo would compile again for the second program.
 fn compiled_twice(first: &str, second: &str) -> Result<Vec<String>> {
     let of_second = features_in(second)?;
     let mut found = Vec::new();

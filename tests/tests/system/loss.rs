@@ -1,5 +1,5 @@
-//! The loss signal. A holder that is cut off learns of its loss before the scope is granted again,
-//! and a connected holder is notified at once.
+//! This file tests the loss signal. A holder that is cut off learns of its loss before the scope is
+//! granted again, and a connected holder is notified at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -118,7 +118,7 @@ async fn every_node_notifies_holders_of_a_loss_long_before_their_next_keepalive(
     cluster.unharmed()
 }
 
-/// The remaining life of the session of the holder `dead`. Zero once it has expired.
+/// Returns the remaining life of the session of the holder `dead`. Zero once it has expired.
 async fn remaining(leader: &JsonClient) -> Result<Duration> {
     let listed = leader
         .get("/v1/sessions", &[("holder", "dead")])

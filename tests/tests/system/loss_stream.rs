@@ -1,5 +1,5 @@
-//! The streams that notify an HTTP client of its losses, and the call that renews many sessions at
-//! once.
+//! This file tests the streams that notify an HTTP client of its losses, and the call that renews
+//! many sessions at once.
 
 use anyhow::{Context as _, Result};
 use epoch_tests::cluster::Cluster;
@@ -69,8 +69,8 @@ fn workers_token() -> Value {
     json!({"principal": "w", "label": "t", "hash": token_hash("secret")})
 }
 
-/// A cluster whose clients call as the operator. `TOKEN` belongs to the principal `w`, which may
-/// only acquire.
+/// Returns a cluster whose clients call as the operator. `TOKEN` belongs to the principal `w`,
+/// which may only acquire.
 async fn cluster_with_a_worker() -> Result<Cluster> {
     let mut cluster = Cluster::init_as(&["--operator", "ops"])?;
     let first_token = std::fs::read_to_string(cluster.path().join("operator.token"))?;

@@ -1,4 +1,5 @@
-//! The README and the docs: their commands run as printed, and their code is code that is tested.
+//! This file tests the README and the manual. Their commands must run as printed, and their code
+//! must come from files that are tested.
 
 mod assurance;
 mod code_map;

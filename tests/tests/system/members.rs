@@ -99,8 +99,8 @@ async fn beside_a_hung_disk_a_follower_misses_a_voter_that_died_with_a_whole_log
     cluster.unharmed()
 }
 
-/// A cluster of three voters that must all sign the next bundle, because the removed node 4 still
-/// has a key.
+/// Returns a cluster of three voters that must all sign the next bundle, because the removed node 4
+/// still has a key.
 async fn with_a_removed_signer() -> Result<Cluster> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;

@@ -1,4 +1,4 @@
-//! When something is wrong, the message names the real cause.
+//! This file tests that error messages name the real cause.
 
 use std::fs;
 use std::net::TcpListener;
@@ -15,7 +15,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 /// before its deadline.
 const NEVER: [&str; 2] = ["--deadline", "1h"];
 
-/// `epochctl status` at one node, once it shows `text`. Runs of spaces count as one.
+/// Repeats `epochctl status` at one node until its output shows `text`. Runs of spaces count as
+/// one.
 async fn status_with(cluster: &Cluster, id: u64, text: &str) -> Result<ProcessOutput> {
     wait::until(&format!("the status shows {text:?}"), async || {
         let output = run_epochctl(cluster.client(id)?.url(), &["status"]).await?;

@@ -1,4 +1,5 @@
-//! The dashboard, the alert rules and the list of metrics, compared with a real `/metrics`.
+//! This file compares the dashboard, the alert rules and the list of metrics with a real
+//! `/metrics`.
 
 mod certificates;
 mod exposition;

@@ -1,4 +1,4 @@
-//! `epochctl object`, with real stores and a real cluster.
+//! This file tests `epochctl object`, with real stores and a real cluster.
 
 mod certificate;
 mod files;

@@ -1,4 +1,4 @@
-//! The OpenAPI document, tested against a node by `tests/interop/openapi/`.
+//! Tests the OpenAPI document against a node, by running `tests/interop/openapi/`.
 
 use anyhow::{Result, ensure};
 use epoch_tests::binaries::{binary, installed};

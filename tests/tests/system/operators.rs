@@ -1,4 +1,5 @@
-//! Operators' mistakes, which the cluster refuses while they can still be corrected.
+//! This file tests that the cluster refuses operators' mistakes while the mistakes can still be
+//! corrected.
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_core::{BundleKey, RootKey, SignedBundle, SigningKey};

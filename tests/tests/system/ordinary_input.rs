@@ -1,5 +1,5 @@
-//! Input as people and their tools write it has the same result as clean input, or a refusal that
-//! names the cause.
+//! This file tests that untidy input, as people and their tools write it, either has the same
+//! result as clean input or is refused with a message that names the cause.
 
 mod command_line;
 mod http;

@@ -1,5 +1,5 @@
-//! The checks of the packages that take only seconds. `scripts/test packages` installs the packages
-//! for real, with the shell scripts in `packaging/`.
+//! This file has the package checks that take only seconds. `scripts/test packages` installs the
+//! packages for real, with the shell scripts in `packaging/`.
 
 mod chart;
 mod pods;

@@ -1,5 +1,5 @@
-//! The PostgreSQL guard's SQL and `epochctl guard`. The guard's decisions are tested in
-//! `conformance`.
+//! This file tests the PostgreSQL guard's SQL and `epochctl guard`. The guard's decisions are
+//! tested in `conformance`.
 
 mod arrivals;
 mod command_line;
@@ -44,7 +44,8 @@ fn now_s() -> u64 {
     clock::unix_ms() / 1_000
 }
 
-/// A JWS over any header and payload, as a broken or hostile issuer with a valid key could make it.
+/// Returns a JWS over any header and payload, as a broken or hostile issuer with a valid key could
+/// make it.
 fn jws(seed: u8, header: &str, payload: &[u8]) -> String {
     let signed = [header.as_bytes(), payload].map(|part| URL_SAFE_NO_PAD.encode(part));
     let signed = signed.join(".");
@@ -98,7 +99,7 @@ fn certificate(scope: &str, epoch: u64) -> String {
     signed(&[1], "epoch+jwt", &claims(scope, epoch))
 }
 
-/// A server whose database `db` has a guard that trusts `first_bundle`.
+/// Returns a server whose database `db` has a guard that trusts `first_bundle`.
 async fn guarded(first_bundle: &str) -> Result<Postgres> {
     let postgres = Postgres::start().await?;
     let chain = json!({ "bundles": [first_bundle] }).to_string();
@@ -119,7 +120,8 @@ fn refusal<T>(result: Result<T, tokio_postgres::Error>) -> Result<Option<SqlRefu
     result.err().map(find).transpose()
 }
 
-/// Why the guard refuses a write with this certificate, if it does. An admission is committed.
+/// Submits a write with this certificate. Returns the guard's reason if it refuses the write. If it
+/// admits the write, the admission is committed.
 async fn admit(client: &Client, certificate: &str, scope: &str) -> Result<Option<Reason>> {
     let sql = "SELECT FROM epoch_guard.admit($1, $2)";
     let result = client.execute(sql, &[&certificate, &scope]).await;

@@ -1,4 +1,4 @@
-//! Long calls and streams behind real nginx and HAProxy, with their defaults.
+//! This file tests long calls and streams behind real nginx and HAProxy, with their defaults.
 //!
 //! With `EPOCHD_LONG=1`, the waiters stay queued for five minutes, longer than every time-out of
 //! the proxies.

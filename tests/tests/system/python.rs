@@ -1,4 +1,4 @@
-//! The Python package against a real cluster, PostgreSQL and PgBouncer: runs its pytest suite.
+//! Runs the Python package's pytest suite against a real cluster, PostgreSQL and PgBouncer.
 //!
 //! The package is laid out from the sources and the workspace's own build of the native module. With
 //! `EPOCHD_PYTHON` set, that interpreter runs the suite with the wheel that it has installed.

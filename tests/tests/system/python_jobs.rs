@@ -1,4 +1,5 @@
-//! The Python package on Temporal and Celery: runs its `tests/jobs`, which start their own servers.
+//! Tests the Python package on Temporal and Celery. It runs the package's `tests/jobs`, which start
+//! their own servers.
 
 use anyhow::Result;
 use epoch_tests::binaries::{binary, installed};

@@ -1,4 +1,5 @@
-//! Waiters are served in order, past dead waiters, killed leaders and broken connections.
+//! This file tests that waiters are served in order, despite dead waiters, killed leaders and
+//! broken connections.
 
 use std::time::Duration;
 

@@ -39,7 +39,7 @@ async fn new_grant(cluster: &Cluster) -> Result<JsonGrant> {
     Ok(grant)
 }
 
-/// A guard that knows this incarnation's keys, and will never learn of a later one.
+/// Returns a guard that knows this incarnation's keys, and will never learn of a later one.
 async fn guard(cluster: &Cluster) -> Result<SqliteGuard> {
     Ok(pinned_guard(cluster.library_client()?, cluster.pin()?)
         .await?

@@ -1,4 +1,5 @@
-//! One request id has one epoch: after a lost answer, and after thousands of retries without a quorum.
+//! This file tests that a request id gets only one epoch, even after a lost answer, or after
+//! thousands of retries without a quorum.
 
 mod clusters;
 mod late;

@@ -1,4 +1,4 @@
-//! A cluster rolls from the last release to this version and back, under load.
+//! This file tests that a cluster rolls from the last release to this version and back, under load.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A follower that is far behind catches up over a slow network.
+//! This file tests that a follower can catch up from far behind over a slow network.
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, array};
@@ -11,8 +11,8 @@ use epoch_tests::scale::{self, HoldPlan};
 const SLOWLY: Pass = Pass::Slowly(400_000);
 const RECEIVING: &str = "receiving a snapshot";
 
-/// A cluster with a stopped follower that has missed 1.6 MB of random records. Also returns the
-/// proxies and that follower's id.
+/// Starts a cluster with a stopped follower that has missed 1.6 MB of random records. Returns the
+/// cluster, the proxies and that follower's id.
 async fn one_behind() -> Result<(Cluster, Proxies, u64)> {
     let mut cluster = Cluster::init()?;
     let proxies = Proxies::install_between(&mut cluster)?;

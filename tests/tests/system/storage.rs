@@ -1,4 +1,5 @@
-//! The stored state stays bounded under churn, and a node whose state diverges stops.
+//! This file tests that the stored state stays bounded under churn, and a node whose state diverges
+//! stops.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The JSON API, field by field, because scripts depend on its shape. What a command does to the
-//! state is in `tests/scenarios`.
+//! This file tests the JSON API field by field, because scripts depend on its shape.
+//! `tests/scenarios` covers what each command does to the state.
 
 mod cluster;
 mod grpc;
@@ -136,7 +136,8 @@ async fn grants(client: &JsonClient, verifier: &Verifier) -> Result<()> {
     Ok(())
 }
 
-/// Lists scopes whose names look alike but differ. `alike` has them in byte order.
+/// Checks the listing of scopes whose names look alike but differ. `alike` has those names in byte
+/// order.
 async fn lists(client: &JsonClient) -> Result<()> {
     let longest = format!("r/{}", "x".repeat(510));
     let alike = [

@@ -1,5 +1,5 @@
-//! Signing keys on a running cluster: rotation and retirement without the root key, quorum
-//! certificates, and readiness while no node can sign.
+//! This file tests signing keys on a running cluster: rotation and retirement without the root key,
+//! quorum certificates, and readiness while no node can sign.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -171,7 +171,8 @@ async fn keys_are_rotated_under_load_and_retired_without_the_root_key() -> Resul
     cluster.unharmed()
 }
 
-/// The reason why a node is not ready. Its status and its gRPC health must agree with `/readyz`.
+/// Returns the reason why a node is not ready. Its status and its gRPC health must agree with
+/// `/readyz`.
 async fn not_ready(client: &JsonClient) -> Result<String> {
     let mut health = HealthClient::new(caller::channel(client.url())?);
     let health = health.check(HealthCheckRequest::default()).await?;
@@ -211,7 +212,7 @@ async fn nodes_are_ready_only_once_one_of_them_can_sign() -> Result<()> {
     cluster.unharmed()
 }
 
-/// Waits until these are the kinds of every node's findings about keys.
+/// Waits until every node's findings about keys have exactly the `expected` kinds.
 async fn until_key_findings(cluster: &Cluster, expected: &[&str]) -> Result<()> {
     for node in cluster.clients() {
         wait::until("the status has the findings", async || {

@@ -1,5 +1,5 @@
-//! The page `/ui` and `epochctl status`, without a browser. `scripts/test script::browser` tests
-//! the page in a browser.
+//! This file tests the page `/ui` and `epochctl status`, without a browser. `scripts/test
+//! script::browser` tests the page in a browser.
 
 mod permissions;
 mod scope;
@@ -134,7 +134,7 @@ async fn the_stream_follows_a_queue_and_its_handover_and_names_stay_text() -> Re
     cluster.unharmed()
 }
 
-/// Every scope that the pages show, from `query` on.
+/// Returns every scope that the pages show, from `query` on.
 async fn paged_scopes(viewer: &Viewer, query: &str) -> Result<Vec<String>> {
     let (mut query, mut scopes) = (query.to_owned(), Vec::new());
     loop {

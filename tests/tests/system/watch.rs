@@ -1,4 +1,5 @@
-//! A watch delivers every event from its start on, once and in log order, also across failovers.
+//! This file tests that a watch delivers every event from its start on, once and in log order, also
+//! across failovers.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

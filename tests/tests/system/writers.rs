@@ -1,4 +1,5 @@
-//! What the tests of git and of object stores share: holders that write through `epochctl`.
+//! The helpers that the tests of git and of object stores share. They provide holders that write
+//! through `epochctl`.
 
 pub(crate) mod checks;
 pub(crate) mod paused;
@@ -22,7 +23,7 @@ use self::paused::Paused;
 
 pub(crate) const SCOPE: &str = "job";
 
-/// A git server or an object store, with one value that holders of [`SCOPE`] replace.
+/// A git server or an object store. It stores one value, which the holders of [`SCOPE`] overwrite.
 pub(crate) trait Site {
     /// Where a write can be paused.
     type Point: Debug + Copy;
@@ -37,7 +38,7 @@ pub(crate) trait Site {
     async fn read(&self) -> Result<String>;
     async fn pause(&self, write: Command, point: Self::Point) -> Result<Paused>;
 
-    /// A write that must succeed. Returns its revision.
+    /// Makes a write that must succeed, and returns its revision.
     async fn writes(&self, writer: &Writer<'_>, text: &str) -> Result<u64> {
         let output = succeeds(&mut self.write(writer, text).await?).await?;
         number(&output.json()?, "revision")
@@ -113,7 +114,8 @@ pub(crate) fn is_superseded(output: &ProcessOutput) -> Result<()> {
     output.exits(4, &["EPOCH_SUPERSEDED"])
 }
 
-/// Appends `inner` to the arguments of `outer`, which also gets its folder and its variables.
+/// Appends the command `inner` to the arguments of `outer`. Also copies the working folder and the
+/// environment variables of `inner` to `outer`.
 pub(crate) fn wrapped(mut outer: Command, inner: &Command) -> Command {
     let inner = inner.as_std();
     outer.arg(inner.get_program()).args(inner.get_args());

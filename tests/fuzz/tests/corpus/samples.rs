@@ -123,7 +123,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all
 }
 
-/// An input that `world::text` signs with the keys in `signers`.
+/// Returns an input that `world::text` signs with the keys in `signers`.
 fn unsigned(signers: &str, payload: &str) -> String {
     format!("!{signers}\n{payload}")
 }

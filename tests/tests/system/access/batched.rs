@@ -1,4 +1,5 @@
-//! Sending calls in a batch stream allows only what the same calls would allow on their own.
+//! This file tests that sending calls in a batch stream allows only what the same calls would allow
+//! on their own.
 
 use anyhow::{Result, ensure};
 use epoch_client::{Client, Options, Token};

@@ -1,5 +1,5 @@
-//! Makes every call in the API's table as each kind of caller that must be denied access to the
-//! owner's scope.
+//! Makes every call in the API's table, once for each kind of caller that must be denied access to
+//! the owner's scope.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::{Tenants, removed_token, streams, token};
 use crate::api_table::{ApiRow, rows};
 
-/// The reason for which a call is denied to a principal, or `None` if it is allowed.
+/// Returns the reason for which a call is denied to a principal, or `None` if it is allowed.
 ///
 /// Every caller has the owner's session id. `colleague` also has the owner's permissions.
 fn expected_reason(principal: Option<&str>, call: &str) -> Option<&'static str> {
@@ -42,8 +42,8 @@ fn expected_reason(principal: Option<&str>, call: &str) -> Option<&'static str> 
     }
 }
 
-/// A well-formed bundle of another cluster. A denied caller must not even learn that the bundle is
-/// foreign.
+/// Returns a well-formed bundle of another cluster. A denied caller must not even learn that the
+/// bundle is foreign.
 fn foreign_bundle() -> Result<String> {
     let cluster = ClusterId(Uuid::from_u128(1));
     let root = RootKey::from_seed(cluster, Incarnation(Uuid::from_u128(2)), &[3; 32])?;
@@ -60,8 +60,8 @@ fn foreign_bundle() -> Result<String> {
     Ok(root.sign_first(terms, vec![key])?.to_text())
 }
 
-/// Two sets of values for the requests' fields. The first set names things that exist, and the
-/// second names things that do not.
+/// Returns two sets of values for the requests' fields. The first set names things that exist, and
+/// the second names things that do not.
 async fn field_values(tenants: &Tenants) -> Result<[Value; 2]> {
     let owner = tenants.client(1, "owner")?;
     let kid = &owner.get("/v1/keys", &[]).await?.ok()?["keys"][0]["kid"];

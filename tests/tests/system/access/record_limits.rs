@@ -1,4 +1,4 @@
-//! A principal's limit on records, and who sees that it is reached.
+//! This file tests a principal's limit on records, and who sees that it is reached.
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{array, number};

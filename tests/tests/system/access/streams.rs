@@ -1,5 +1,5 @@
-//! Streams that are open when the owner's grant is revoked. Some belong to callers who must not
-//! learn about the revoke.
+//! This file tests streams that are open when the owner's grant is revoked. Some of the streams
+//! belong to callers who must not learn about the revoke.
 
 use anyhow::{Result, ensure};
 use epoch_tests::caller::channel;

@@ -1,5 +1,5 @@
-//! Attempts over JSON. They need only the verb `acquire`, and cannot affect another principal's
-//! task.
+//! This file tests task attempts over JSON. They need only the permission verb `acquire`, and
+//! cannot affect another principal's task.
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{number, text};

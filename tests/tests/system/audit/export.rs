@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{export, history, verify};
 
-/// Grants scopes that cannot be compressed, until every node has pruned the entry `pruned`.
+/// Grants scopes whose names cannot be compressed, until every node has pruned the entry `pruned`.
 async fn fill(cluster: &Cluster, pruned: u64) -> Result<()> {
     let leader = cluster.leader_client().await?;
     let scope = |_| URL_SAFE_NO_PAD.encode(rand::random::<[u8; 180]>());

@@ -1,4 +1,5 @@
-//! Go's `sumdb` packages as an independent implementation of the tree and of notes.
+//! These tests use Go's `sumdb` packages as an independent implementation of the history's Merkle
+//! tree and of signed notes.
 
 use std::fs;
 

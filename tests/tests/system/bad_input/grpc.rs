@@ -22,7 +22,8 @@ async fn refusal(channel: &Channel, call: &str, message: impl Into<Bytes>) -> Re
     result.err().with_context(|| format!("{call} succeeded"))
 }
 
-/// One bad field for each call, and durations that JSON cannot spell.
+/// Returns requests that have one bad field, for each call. Some have durations that cannot be
+/// written in JSON.
 fn invalid_requests(session: &str) -> Result<Vec<(&'static str, Bytes)>> {
     let grant = |epoch: u64| json!({"scope": "held", "session_id": session, "epoch": epoch});
     let mut requests = Vec::new();

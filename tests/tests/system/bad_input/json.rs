@@ -17,7 +17,7 @@ const UUID: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11";
 const BAD_NUMBERS: &str = r#"0 -1 1.5 "4.2" 9007199254740992 18446744073709551615
     18446744073709551616 1e400 1.0 true [] {} 01 0x10 NaN"#;
 
-/// Names that break one rule each. `longest` is the limit in bytes.
+/// Returns names that break one rule each. `longest` is the limit in bytes.
 fn bad_names(longest: usize) -> Vec<String> {
     let malformed = ["", "a\0b", "a\nb", "a\u{7f}b", "a\u{85}b", "\t"].map(str::to_owned);
     let too_long = ["x".repeat(longest + 1), "é".repeat(longest / 2 + 1)];

@@ -1,4 +1,5 @@
-//! What a new user types first: `run` with its defaults, `list PREFIX` and `--json`.
+//! This file tests what a new user types first: `run` with its defaults, `list PREFIX` and
+//! `--json`.
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::text;

@@ -1,4 +1,4 @@
-//! `epochctl acquire` with `--wait` and `--lock-delay`.
+//! This file tests `epochctl acquire` with `--wait` and `--lock-delay`.
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::text;

@@ -1,4 +1,4 @@
-//! Tries to change protected data without the PostgreSQL guard.
+//! These tests try to change protected data while bypassing the PostgreSQL guard.
 
 use epoch_core::{Scope, error_chain};
 use epoch_guard::conformance::{Failure, Request};

@@ -1,5 +1,5 @@
-//! A write whose future is dropped leaves no transaction open. A write's future can also be
-//! spawned.
+//! This file tests that a write whose future is dropped leaves no transaction open. A write's
+//! future can also be spawned.
 
 use std::pin::pin;
 use std::task::Poll;

@@ -1,5 +1,6 @@
-//! The two ledgers of effects decide as the guards do. A call takes two commits, so the suite's
-//! cases on crashes, races and failed writes do not apply. The gateway's tests cover those cases.
+//! This file tests that the gateway's two kinds of ledger decide as the guards do. A call through a
+//! ledger takes two commits, so the suite's cases on crashes, races and failed writes do not apply.
+//! The gateway's tests cover those cases.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! The parts of the PostgreSQL guard's Rust interface that the conformance suite does not cover.
+//! This file tests the parts of the PostgreSQL guard's Rust interface that the conformance suite
+//! does not cover.
 
 use std::convert::Infallible;
 

@@ -1,5 +1,6 @@
-//! The suite on git and on object stores, through the `epochctl` binary. Every pause comes from
-//! outside that process, so `EPOCHCTL_BIN` may name a release build, except for the planted bugs.
+//! Runs the conformance suite on git and on object stores, through the `epochctl` binary. Every
+//! pause is imposed from outside that process, so `EPOCHCTL_BIN` may name a release build. Only the
+//! planted bugs need a test build.
 
 mod adapter;
 mod by_hand;

@@ -1,4 +1,4 @@
-//! A driver's connection with a pause point before each of its round trips.
+//! Wraps a driver's connection, and adds a pause point before each of its round trips.
 
 use std::sync::Arc;
 

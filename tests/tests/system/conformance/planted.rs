@@ -1,5 +1,5 @@
-//! Six bugs that a guard can have. Each bug is planted in the real PostgreSQL guard, and fails a
-//! case.
+//! Plants six bugs, one at a time, in the real PostgreSQL guard. Each bug must fail a case of the
+//! conformance suite.
 
 use anyhow::{Result, ensure};
 use epoch_guard::conformance::{self, Answer, Failure, Suite};

@@ -52,7 +52,8 @@ impl Driver for PgConnection {
 }
 
 /// A connection with its own runtime. The connection sends nothing once that runtime stops. So
-/// dropping both closes the socket as a killed process would, without a rollback or a goodbye.
+/// dropping this value closes the socket as a killed process would, without a rollback or a final
+/// message.
 struct OwnedConnection<D> {
     connection: Paused<D>,
     runtime: Runtime,

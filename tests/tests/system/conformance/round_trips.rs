@@ -15,7 +15,8 @@ use super::library::{TrustedDatabase, plain};
 use super::postgres::Driver;
 use super::server::{DatabaseRoute, runtime};
 
-/// A connection through a proxy, and how many `ReadyForQuery` messages it has received.
+/// Connects through a proxy. Returns the connection, and a counter of the `ReadyForQuery` messages
+/// that it has received.
 async fn counted<D: Driver>(url: &str) -> Result<(D, Arc<AtomicUsize>)> {
     let port = url.parse::<PgConnectOptions>()?.get_port();
     let listener = TcpListener::bind("127.0.0.1:0").await?;

@@ -1,4 +1,5 @@
-//! `drill check` on real histories: as they are, changed so that they must fail, and cut off.
+//! This file runs `drill check` on real histories: unchanged, changed so that they must fail, and
+//! cut short.
 //!
 //! `tests/samples/drill-histories.tar.gz` has what the drills of version 0.1.0 recorded, with
 //! `--clients 2 --seed 1`. With `EPOCHD_LONG=1`, the tests run at their full size.
@@ -25,7 +26,7 @@ use super::size;
 /// the mutation's code is assumed to be broken.
 const TRIES_MAX: usize = 10_000;
 
-/// The verdicts of one `drill check`, which must end with `code`.
+/// Returns the verdicts of one `drill check`, which must end with `code`.
 async fn verdicts<T: AsRef<[u8]>>(histories: &[T], code: i32) -> Result<Vec<Value>> {
     let folder = tempfile::tempdir()?;
     let mut arguments = "drill check -o json".to_owned();
@@ -41,7 +42,7 @@ async fn verdicts<T: AsRef<[u8]>>(histories: &[T], code: i32) -> Result<Vec<Valu
     Ok(verdicts)
 }
 
-/// The first word of each check that did not hold, such as `P3`.
+/// Returns the first word of each check that did not hold, such as `P3`.
 fn broken(verdict: &Value) -> Result<Vec<&str>> {
     let checks = array(verdict, "checks")?.iter();
     let names = checks.filter(|it| it["held"] != true).map(|it| &it["name"]);

@@ -1,4 +1,4 @@
-//! Mistakes on the command line, and a drill that is interrupted.
+//! This file tests mistakes on the command line, and a drill that is interrupted.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Only one drill at a time runs on a cluster.
+//! This file tests that only one drill at a time runs on a cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use tokio::process::Command;
 use super::running::drill;
 use super::size;
 
-/// A cluster in which `ops` may use the scopes under `drill/`, and `team` only the scopes under
-/// `team/`.
+/// Returns a cluster in which `ops` may use the scopes under `drill/`, and `team` only the scopes
+/// under `team/`.
 async fn closed_cluster() -> Result<Cluster> {
     let mut cluster = Cluster::start().await?;
     let mut client = cluster.leader_client().await?;
@@ -35,8 +35,8 @@ async fn closed_cluster() -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// A `node-restart` drill whose restart command restarts nothing, and only writes a line to the
-/// file `asked`.
+/// Builds a `node-restart` drill whose restart command restarts nothing, and only writes a line to
+/// the file `asked`.
 fn restart(cluster: &Cluster, principal: &str, prefix: &str) -> Result<(Command, PathBuf)> {
     let ask = format!("echo >> {}", asked(cluster).display());
     let arguments = ["node-restart", "--clients=1", "--restart-command", &ask];

@@ -1,4 +1,5 @@
-//! What a waiting node refuses by itself, whatever the command does.
+//! This file tests the deliveries that a waiting node refuses by itself, without relying on the
+//! checks in `epochctl cluster form`.
 
 use std::fs;
 
@@ -28,7 +29,7 @@ impl Sender {
         Ok(self.secret.open_answer(sealed.as_bytes(), &answer)?)
     }
 
-    /// A request for this delivery, with the node's current challenge.
+    /// Returns a request for this delivery, with the node's current challenge.
     async fn request(&self, delivery: &Delivery) -> Result<Request> {
         let describe = self
             .secret

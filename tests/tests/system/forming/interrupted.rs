@@ -1,4 +1,5 @@
-//! The command is killed after each step, and run several times at once.
+//! These tests kill `epochctl cluster form` after each of its steps, and run it several times at
+//! once.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! Arguments that would do lasting harm if the command took them literally.
+//! This file tests arguments that would do lasting harm if the command took them literally.
 
 use anyhow::{Result, ensure};
 

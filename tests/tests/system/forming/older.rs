@@ -1,4 +1,4 @@
-//! A cluster that `epochd init` of an earlier release has made.
+//! These tests use a cluster that was created by `epochd init` of an earlier release.
 
 use std::fs;
 

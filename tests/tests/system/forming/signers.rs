@@ -1,4 +1,4 @@
-//! The signing keys after several replacements in a row.
+//! This file tests the signing keys after several replacements in a row.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Proofs of possession, TLS, the upstream's credential, and where secrets must not appear.
+//! This file tests proofs of possession, TLS, the upstream's credential, and where secrets must not
+//! appear.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use super::process::http;
 use super::site::{BY_PATH, Site};
 use super::upstream::Upstream;
 
-/// A holder's key, and a certificate that is bound to it.
+/// Returns a holder's key, and a certificate that is bound to it.
 pub(super) async fn bound(site: &Site, scope: &str) -> Result<(HolderKey, String)> {
     let (key, client) = (HolderKey::from_seed(&[1; 32])?, site.cluster.client(1)?);
     let open = json!({"holder": "bound", "ttl": "1h", "holder_key": key.thumbprint().to_string()});

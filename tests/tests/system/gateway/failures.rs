@@ -1,4 +1,5 @@
-//! A call that is answered with an error, what may follow it, and reopening an intent.
+//! This file tests calls that the upstream answers with an error, the calls that may follow them,
+//! and the reopening of an intent.
 
 use anyhow::Result;
 use epoch_tests::command_line::ProcessOutput;

@@ -1,5 +1,5 @@
-//! The gateway's checks of fence, intent and revision, and how writes and barriers wait for open
-//! calls.
+//! This file tests the gateway's checks of fence, intent and revision, and how writes and barriers
+//! wait for open calls.
 
 use anyhow::Result;
 use epoch_tests::cluster::text;

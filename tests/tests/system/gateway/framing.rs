@@ -1,4 +1,5 @@
-//! Routes, and requests that an upstream could read differently from the gateway, as raw bytes.
+//! This file tests routes, and requests that an upstream could parse differently from the gateway.
+//! The requests are sent as raw bytes.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Which `Idempotency-Key` the upstream gets.
+//! This file tests which `Idempotency-Key` the upstream gets.
 
 use std::collections::BTreeSet;
 

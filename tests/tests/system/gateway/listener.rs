@@ -1,4 +1,4 @@
-//! What the listener lets through when the caller sends no certificate.
+//! This file tests which requests the listener lets through when the caller sends no certificate.
 
 use anyhow::Result;
 

@@ -30,7 +30,7 @@ fn request(method: &str, params: Value) -> Value {
     json!({"jsonrpc": "2.0", "id": Uuid::new_v4(), "method": method, "params": params})
 }
 
-/// A call of the tool `send`, under a new id.
+/// Returns a call of the tool `send`, under a new id.
 fn call(grant: &JsonGrant, intent: &str) -> Value {
     let meta = json!({"epochd/certificate": grant.certificate, "epochd/intent": intent});
     let arguments = json!({"job": grant.scope, "text": intent});

@@ -1,4 +1,4 @@
-//! The official MCP conformance suite, against one server with and without the gateway.
+//! Runs the official MCP conformance suite against one server, both with and without the gateway.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,5 @@
-//! The gateway's alerts, panels and documented metrics, compared with a real `/.epoch/metrics`.
+//! This file compares the gateway's alerts, panels and documented metrics with a real
+//! `/.epoch/metrics`.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! Settings, reload, drain, health and metrics.
+//! This file tests the gateway's settings, reloading, draining, health checks and metrics.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Each way in which a forwarded call can end, and how a doubt is resolved.
+//! This file tests each way in which a forwarded call can end, and how a doubt is resolved.
 
 use std::fs::{self, File};
 

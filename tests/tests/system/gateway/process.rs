@@ -101,7 +101,8 @@ impl Gateway {
             .header("epoch-certificate", &grant.certificate)
     }
 
-    /// A write whose path is the grant's scope, and whose payload differs from intent to intent.
+    /// Returns a write whose path is the grant's scope, and whose payload differs from intent to
+    /// intent.
     pub(super) fn write(&self, grant: &JsonGrant, intent: &str) -> RequestBuilder {
         let request = self.post_as(grant, &grant.scope).body(intent.to_owned());
         request.header("idempotency-key", intent)

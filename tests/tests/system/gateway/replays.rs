@@ -1,4 +1,4 @@
-//! In which cases a gateway replays a stored answer.
+//! This file tests when a gateway replays a stored answer.
 
 use anyhow::Result;
 use epoch_tests::grants::JsonGrant;

@@ -1,4 +1,4 @@
-//! An upstream that honours idempotency keys.
+//! These tests use an upstream that honours idempotency keys, so the gateway may send a call again.
 
 use anyhow::Result;
 use epoch_tests::eventually;

@@ -1,4 +1,5 @@
-//! A running gateway follows the retention that `epochctl guard` sets in its ledger.
+//! This file tests that a running gateway follows the retention that `epochctl guard` sets in its
+//! ledger.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! All that a gateway needs: a cluster, a ledger and an upstream.
+//! Sets up all that a gateway needs: a cluster, a ledger and an upstream.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -99,7 +99,8 @@ impl Site {
         Ok(port)
     }
 
-    /// `epoch-gateway` in this site's folder, with its cluster and ledger.
+    /// Builds an `epoch-gateway` command that runs in this site's folder, and uses this site's
+    /// cluster and ledger.
     pub(super) fn command(&self, arguments: impl Arguments) -> Result<Command> {
         let mut command = Command::new(fs::canonicalize(binary("epoch-gateway")?)?);
         for (name, _) in env::vars().filter(|(name, _)| name.starts_with("EPOCH")) {
@@ -171,7 +172,8 @@ impl Site {
         Ok(serde_json::from_str(&output.stdout)?)
     }
 
-    /// The one call of this scope that is either open or resolved. Null if there is none.
+    /// Returns the one call of this scope that `doubts --all` lists, whether open or resolved.
+    /// Returns null if there is none.
     pub(super) async fn call(&self, scope: &str) -> Result<Value> {
         let mut calls = self.list("doubts --all").await?;
         calls.retain(|call| call["scope"] == scope);

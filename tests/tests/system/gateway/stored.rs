@@ -1,4 +1,5 @@
-//! What the ledger keeps of requests and answers, and that an earlier ledger still works.
+//! This file tests what the ledger keeps of requests and answers, and that an earlier ledger still
+//! works.
 
 use anyhow::Result;
 use serde_json::json;

@@ -57,7 +57,8 @@ impl Message {
     }
 }
 
-/// A request that has taken effect, and has no answer yet. Dropping it closes the connection.
+/// A request that has taken effect, and has no answer yet. Dropping this value closes the
+/// connection.
 pub(super) struct Held {
     pub(super) request: Message,
     stream: BufReader<Box<dyn Stream>>,
@@ -72,7 +73,7 @@ impl Held {
         self.write(&response(status, "close", body)).await
     }
 
-    /// Answers as an API would that has seen the request's idempotency key before.
+    /// Answers like an API that has seen the request's idempotency key before.
     pub(super) async fn replay(mut self, status: u16, body: &str) -> Result<()> {
         let headers = "close\r\nIdempotent-Replayed: true";
         self.write(&response(status, headers, body)).await

@@ -1,5 +1,5 @@
-//! The stdio wrapper, around an agent that knows nothing of epochs. These tests cover the agent's
-//! first read and its last call.
+//! This file tests the stdio wrapper with an agent that knows nothing of epochs. The tests cover
+//! the agent's first read and its last call.
 
 mod harness;
 

@@ -12,7 +12,8 @@ use super::site::GitSite;
 use crate::manual::EXAMPLES;
 use crate::writers::Site as _;
 
-/// What the agent does after its work, the exit code, and whether the clone must stay.
+/// Each case has what the agent does after its work, the expected exit code, and whether the clone
+/// must be kept.
 const AGENTS: [(&str, i32, bool); 7] = [
     ("true", 0, false),
     ("exit 7", 7, true),

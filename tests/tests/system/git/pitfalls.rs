@@ -1,5 +1,5 @@
-//! Cases in which git does less than an atomic push suggests, and settings that a fenced push must
-//! follow.
+//! This file tests cases in which git does less than an atomic push suggests, and settings that a
+//! fenced push must follow.
 
 use std::fs;
 

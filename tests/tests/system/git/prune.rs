@@ -12,8 +12,8 @@ use crate::writers::pruning::{self, PRUNE, PrunedSite};
 use crate::writers::{Site as _, Writer};
 
 impl PrunedSite for GitSite {
-    /// An operator's command. It runs on the server's repository if that has the hook, and
-    /// otherwise from a clone.
+    /// Runs an operator's command. The command runs on the server's repository if that repository
+    /// has the hook, and otherwise from a clone.
     fn operate(&self, shell: &Shell, args: &str) -> Result<Command> {
         let server = self.server.bare().path();
         let mut command = shell.command(format!("-o json git {args}"))?;

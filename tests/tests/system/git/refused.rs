@@ -1,4 +1,4 @@
-//! A refused worker stays refused, and a refused push moves no ref.
+//! This file tests that a refused worker stays refused, and a refused push moves no ref.
 
 use anyhow::Result;
 use epoch_tests::command_line::run;

@@ -1,5 +1,5 @@
-//! A push that is repeated under its intent is a replay only if the first push did everything that
-//! the second asks for.
+//! This file tests pushes that are repeated under the same intent. The second push is a replay only
+//! if the first push did everything that the second asks for.
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::command_line::ProcessOutput;

@@ -1,5 +1,5 @@
-//! A git server, and one clone each for the holders `a` and `b`. The stored value is the commit
-//! subject of `main`.
+//! A test site with a git server, and one clone each for the holders `a` and `b`. The site's stored
+//! value is the subject of the commit at `main`.
 
 use std::{env, fs};
 
@@ -16,7 +16,7 @@ use crate::writers::{SCOPE, Site, Writer, stored_scope};
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum GitPoint {
-    /// `epochctl` has decided, and git has not connected.
+    /// `epochctl` has decided to push, and git has not connected to the server yet.
     Decided,
     /// Git has compared the values of `--force-with-lease` with the server's refs.
     PrePush,
@@ -84,7 +84,7 @@ impl GitSite {
         run(&mut self.command(writer, args)?).await
     }
 
-    /// A `PATH` that finds a `git` in the server's folder first.
+    /// Returns a `PATH` that finds a `git` in the server's folder first.
     pub(super) fn search_path(&self) -> Result<String> {
         let folder = self.server.folder().display();
         Ok(format!("{folder}:{}", env::var("PATH")?))

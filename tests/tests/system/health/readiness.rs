@@ -1,4 +1,4 @@
-//! Which nodes are ready, and how many failures the cluster then tolerates.
+//! This file tests which nodes are ready, and how many failures the cluster then tolerates.
 
 use std::time::Duration;
 
@@ -88,7 +88,8 @@ async fn only_voters_are_ready_and_two_are_not_healthy() -> Result<()> {
     replace_step_by_step(Cluster::init()?).await
 }
 
-/// A link on which heartbeats and calls get through at once, but a megabyte takes most of a minute.
+/// A network link that passes heartbeats and calls at once, but needs most of a minute for a
+/// megabyte.
 const TRICKLE: Pass = Pass::Slowly(25_000);
 
 /// Restarts a follower with this version, after it has missed a few large entries.

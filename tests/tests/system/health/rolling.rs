@@ -1,5 +1,5 @@
-//! A rolling restart that waits only for `/readyz`, under load and over slow links. Each test prints
-//! the longest gap between two grants.
+//! These tests do a rolling restart under load and over slow links, and wait only for `/readyz`
+//! between nodes. Each test prints the longest gap between two grants.
 
 #![expect(clippy::print_stdout, reason = "the gap is a measurement")]
 
@@ -65,7 +65,7 @@ async fn wait_for_more(grants: &mut watch::Receiver<Grants>) -> Result<()> {
 }
 
 /// Restarts all nodes with `program`: first a node that has missed 20 MB, then the leader. Returns
-/// whether each node had the entries that it had missed by the time that it was ready.
+/// whether each node had caught up on its missed entries when it became ready.
 async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<bool> {
     let proxies = Proxies::install_between(&mut cluster)?;
     cluster.start_all().await?;

@@ -1,4 +1,5 @@
-//! Disks, tokens and the chain of trust bundles are reported before they run out.
+//! This file tests that a warning comes before a disk fills up, a token expires, or the chain of
+//! trust bundles reaches its limit.
 
 use std::fs;
 

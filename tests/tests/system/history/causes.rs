@@ -1,4 +1,5 @@
-//! The causes of a grant's end that only the leader knows, and the causes that a restore leaves.
+//! This file tests the causes that the history records for a grant's end: the causes that only the
+//! leader knows, and the causes that result from a restore.
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, number, text};

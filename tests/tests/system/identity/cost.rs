@@ -1,4 +1,5 @@
-//! What a cached JWT adds to a call, in the node's CPU time. Give a release build as `EPOCHD_BIN`.
+//! Measures how much of the node's CPU time a cached JWT adds to a call. Give a release build as
+//! `EPOCHD_BIN`.
 
 use std::fs;
 

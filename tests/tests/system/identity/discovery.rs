@@ -1,4 +1,4 @@
-//! What the leader requests from an issuer, and which answers it accepts.
+//! This file tests what the leader requests from an issuer, and which answers it accepts.
 
 use std::fs;
 

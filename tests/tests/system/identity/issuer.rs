@@ -1,4 +1,4 @@
-//! An issuer on loopback, whose answers a test can change.
+//! This module defines an issuer on loopback, whose answers a test can change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Leases, watches and waits through rotations, outages and floods.
+//! This file tests leases, watches and waits through rotations, outages and floods.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The manual's rules for GitHub and Keycloak, with claims of those platforms' forms.
+//! This file tests the identity rules that the manual gives for GitHub and Keycloak. The tokens'
+//! claims have the form that those platforms use.
 
 use anyhow::{Context as _, Result};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Which rules are stored, and which principal they give.
+//! This file tests which rules are stored, and which principal they give.
 
 use anyhow::Result;
 use serde_json::json;

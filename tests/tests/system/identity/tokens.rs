@@ -1,4 +1,4 @@
-//! Which tokens are accepted, and the messages with which the others are refused.
+//! This file tests which tokens are accepted, and the messages with which the others are refused.
 
 use anyhow::Result;
 use aws_lc_rs::hmac;
@@ -9,8 +9,8 @@ use serde_json::json;
 use super::signer::{encoded, unsigned};
 use super::{IdentityRig, JwtSigner, LocalIssuer, SUBJECT, changed, now_s, says};
 
-/// Invalid tokens, each with a part of its expected refusal. Some name the `stranger` as their
-/// source of keys.
+/// Returns invalid tokens, each with a part of its expected refusal. Some name the `stranger` as
+/// their source of keys.
 async fn wrong_tokens(
     rig: &IdentityRig,
     stranger: &LocalIssuer,

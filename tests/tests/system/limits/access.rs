@@ -1,4 +1,5 @@
-//! The limits of permissions, tokens, principals' limits, identity rules and issuers, all at once.
+//! This file tests the limits of permissions, tokens, principals' limits, identity rules and
+//! issuers, all at once.
 
 use anyhow::{Result, ensure};
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
@@ -19,8 +20,8 @@ fn keys() -> Result<String> {
     Ok(json!({"keys": (0..64).map(key).collect::<Result<Vec<_>>>()?}).to_string())
 }
 
-/// A kind of item: the paths that add and remove one, how many can be added beside the operator's
-/// own, and the request for each item.
+/// Describes one kind of item. The parts are: the paths that add and remove an item, how many items
+/// can be added besides the operator's own, and a function that builds each item's request.
 type Kind<'a> = (&'a str, &'a str, u64, &'a dyn Fn(u64) -> Value);
 
 mod optimised {

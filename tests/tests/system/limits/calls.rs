@@ -1,4 +1,4 @@
-//! The limits of calls and connections that are open at the same time.
+//! This file tests the limits of calls and connections that are open at the same time.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ const WAITS: u64 = 1_000_000;
 const WAITS_FOR_A_SCOPE: u64 = 10_000;
 const CALLS_OF_A_CONNECTION: usize = 100_000;
 
-/// The number of connections that a node allows on its client listener. The node inherits this
-/// process's limit on open files.
+/// Returns the number of connections that a node allows on its client listener. The node inherits
+/// this process's limit on open files.
 fn client_sockets() -> Result<u64> {
     let files = getrlimit(Resource::Nofile).maximum.context("no limit")?;
     Ok((files * 3 / 4 * 3 / 4).min(16_384))

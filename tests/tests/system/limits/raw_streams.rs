@@ -1,4 +1,4 @@
-//! Very many open calls on one HTTP/2 connection, at little cost to the test. Dropping a
+//! Keeps very many calls open on one HTTP/2 connection, at little cost to the test. Dropping a
 //! `RawStreams` ends all its calls.
 
 use anyhow::Result;

@@ -1,4 +1,4 @@
-//! The limits of what the replicated state holds.
+//! This file tests the limits of what the replicated state holds.
 
 use std::time::Duration;
 
@@ -46,8 +46,8 @@ async fn acquire_range(
     Ok(client.acquire_many(request).await?.grants)
 }
 
-/// How many MiB the nodes have written to files and sockets in total. Waits first until all nodes
-/// have the same log.
+/// Returns how many MiB the nodes have written to files and sockets in total. Waits first until all
+/// nodes have the same log.
 async fn written_mib(cluster: &Cluster) -> Result<u64> {
     cluster.agreed().await?;
     let mut bytes = 0;

@@ -1,5 +1,5 @@
-//! The assurance page names only tests and drills that exist, and for every promise it names both
-//! tests and drills.
+//! This file tests that the assurance page names only tests and drills that exist, and for every
+//! promise it names both tests and drills.
 
 use std::fs;
 

@@ -8,13 +8,14 @@ use anyhow::Result;
 use super::ROOT;
 use super::page::ManualPage;
 
-/// The Rust files and the folders that `text` names between backticks.
+/// Returns the Rust files and the folders that `text` names between backticks.
 fn named_paths(text: &str) -> impl Iterator<Item = &str> {
     let spans = text.split('`').skip(1).step_by(2);
     spans.filter(|span| span.ends_with(".rs") || span.ends_with('/'))
 }
 
-/// Where the first page of the crate in the folder `sources` differs from that folder.
+/// Lists the differences between the files in the folder `sources` and the map of files on that
+/// crate's first documentation page.
 fn faults_of_map(sources: &Path) -> Result<Vec<String>> {
     let root = fs::read_to_string(sources.join("lib.rs"))
         .or_else(|_| fs::read_to_string(sources.join("main.rs")))?;

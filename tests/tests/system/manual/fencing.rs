@@ -1,4 +1,5 @@
-//! The SQL of "Fence a write" under races, on real databases: see `tests/interop/fence_race.py`.
+//! This file tests the SQL of the page "Fence a write" under races, on real databases. See
+//! `tests/interop/fence_race.py`.
 
 use anyhow::Result;
 use epoch_tests::binaries::installed;

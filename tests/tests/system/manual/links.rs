@@ -1,4 +1,4 @@
-//! No link is dead, in the checkout or in a package.
+//! This file tests that no link is dead, in the checkout or in a package.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ fn is_alive(page: &Path, link: &str) -> bool {
     headings.any(|heading| anchor_of(heading) == anchor)
 }
 
-/// The links of the pages at or below `path` that lead to no file, or to no heading in it.
+/// Returns the links of the pages at or below `path` that lead to no file, or to no heading in it.
 pub(crate) fn dead_links(path: &Path) -> Result<Vec<String>> {
     let pages = pages(path)?;
     anyhow::ensure!(!pages.is_empty(), "{} has no pages", path.display());

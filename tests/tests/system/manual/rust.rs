@@ -1,4 +1,4 @@
-//! The examples for Rust users, on a real cluster.
+//! This file tests the examples for Rust users, on a real cluster.
 
 #[path = "../../../../crates/epochd/docs/examples/resource.rs"]
 mod resource;

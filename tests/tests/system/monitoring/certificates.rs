@@ -1,4 +1,5 @@
-//! A TLS certificate near its expiry shows in every node's status, and in its own node's metrics.
+//! This file tests that a TLS certificate near its expiry shows in every node's status, and in its
+//! own node's metrics.
 
 use std::fs;
 use std::time::{Duration, SystemTime};

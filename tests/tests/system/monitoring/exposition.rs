@@ -1,4 +1,4 @@
-//! The series in a `/metrics` reply, and a check of a PromQL query against them.
+//! Parses the series in a `/metrics` reply, and checks PromQL queries against them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

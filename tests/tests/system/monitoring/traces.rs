@@ -1,4 +1,4 @@
-//! OTLP traces, as a collector receives them.
+//! This file tests OTLP traces, as a collector receives them.
 
 use std::sync::Arc;
 

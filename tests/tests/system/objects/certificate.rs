@@ -1,4 +1,4 @@
-//! Certificates of any date, for tests that call the guard without a cluster.
+//! Makes certificates with any issue date, for tests that call the guard without a cluster.
 
 use anyhow::Result;
 use epoch_core::{Certificate, Epoch, Holder, KeySet, SigningKey, Verifier};
@@ -6,7 +6,7 @@ use epoch_lab::SampleGrant;
 
 use crate::writers::SCOPE;
 
-/// A certificate for [`SCOPE`], issued `day` days after a fixed date in 2025.
+/// Returns a certificate for [`SCOPE`], issued `day` days after a fixed date in 2025.
 pub(super) fn certificate(epoch: u64, day: u64) -> Result<Certificate> {
     certificate_for(SCOPE, epoch, day)
 }

@@ -1,4 +1,4 @@
-//! The local files that `epochctl object` leaves.
+//! This file tests the local files that `epochctl object` leaves.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

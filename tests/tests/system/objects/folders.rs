@@ -1,4 +1,4 @@
-//! Keys and paths that name folders, in `put`, `get` and `delete`.
+//! This file tests keys and paths that name folders, in `put`, `get` and `delete`.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! How long a fence document keeps intents. Git's fences use the same document.
+//! This file tests how long a fence document keeps intents. Git's fences use the same document.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::certificate::certificate;
 struct StoredDocument(Option<FenceDocument>);
 
 impl StoredDocument {
-    /// A document after writes with the intents `1` to `count`.
+    /// Returns a document after writes with the intents `1` to `count`.
     fn after(count: u64, certificate: &Certificate) -> Result<Self> {
         let mut stored = Self::default();
         for id in 1..=count {
@@ -62,7 +62,8 @@ async fn a_job_of_260_intents_runs_again_and_keeps_a_correction() -> Result<()> 
     // The first certificate was issued a month before the second. Its intents must still count as
     // new, because their age counts from the time of the write.
     let (first, second) = (certificate(1, 0)?, certificate(2, 30)?);
-    // The ten intents that the second holder replays include both older and latest intents.
+    // The second holder replays ten intents. The fence document stores some of them among its
+    // latest intents, and the others in its field `older_intents`.
     for (certificate, count, is_replay) in [(&first, 260, false), (&second, 10, true)] {
         for number in 1..=count {
             // Use few keys, which keeps the pointer small and this test fast.

@@ -1,4 +1,4 @@
-//! Many objects in one write and in one read, through the library.
+//! This file tests many objects in one write and in one read, through the library.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -20,7 +20,7 @@ use crate::writers::stored_scope;
 /// More objects than the guard transfers at once.
 const SEVERAL: usize = 40;
 
-/// A folder with `count` files of 1 kB, in ten subfolders.
+/// Returns a folder with `count` files of 1 kB, in ten subfolders.
 pub(super) fn files(count: usize, version: &str) -> Result<TempDir> {
     let folder = TempDir::new()?;
     for number in 0..count {
@@ -31,7 +31,7 @@ pub(super) fn files(count: usize, version: &str) -> Result<TempDir> {
     Ok(folder)
 }
 
-/// Each file's path within the folder, and its content.
+/// Returns each file's path within the folder, and its content.
 pub(super) fn tree(root: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
     let (mut found, mut left) = (Vec::new(), vec![root.to_owned()]);
     while let Some(path) = left.pop() {

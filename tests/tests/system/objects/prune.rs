@@ -28,7 +28,8 @@ fn open() -> Result<(TempDir, ObjectGuard)> {
     Ok((folder, guard))
 }
 
-/// A prune, `days` days from now, of everything under `jobs/` that is a day old.
+/// Builds a prune that runs as if it were `days` days from now. It covers everything under `jobs/`
+/// that is a day old.
 fn prune_in(days: u32) -> Result<Prune> {
     let sample = certificate_for("jobs/", 1, 0)?;
     Ok(Prune {

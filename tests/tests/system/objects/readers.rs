@@ -1,4 +1,4 @@
-//! Jobs under `run` that can read a store, and cannot write to it.
+//! This file tests jobs under `run` that can read a store, and cannot write to it.
 
 use anyhow::Result;
 use epoch_tests::command_line::run;

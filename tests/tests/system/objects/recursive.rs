@@ -1,4 +1,4 @@
-//! `object put --recursive` and `object get --recursive`.
+//! This file tests `object put --recursive` and `object get --recursive`.
 
 use std::fs;
 use std::os::unix::fs::symlink;

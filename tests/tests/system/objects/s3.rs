@@ -1,4 +1,5 @@
-//! SeaweedFS, which honours conditional writes, and rclone, which ignores them.
+//! These tests use two S3 servers: SeaweedFS, which honours conditional writes, and rclone, which
+//! ignores their conditions.
 
 use std::collections::BTreeSet;
 

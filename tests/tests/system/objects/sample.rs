@@ -1,5 +1,5 @@
-//! Stores that were written by the first version with format 3 still work: a folder, and a git
-//! repository.
+//! This file tests that a stored folder and a stored git repository still work. Both were written
+//! by the first version with format 3.
 //!
 //! `tests/samples/fences-3.tar.gz` has a folder (`store`), what `object list` printed for it, and a
 //! guarded repository (`origin.git`) whose hook is left out, because it names a path. The folder

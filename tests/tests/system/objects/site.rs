@@ -33,9 +33,10 @@ pub(super) enum ObjectPoint {
 pub(super) struct ObjectSite {
     url: String,
     server: Option<S3Server>,
-    /// The folder that contains the store, as `store`, and the files that are put.
+    /// The temporary folder. It contains the store under the name `store`, and the files that the
+    /// tests upload.
     pub(super) folder: TempDir,
-    /// The readers' endpoint, where nothing listens.
+    /// The endpoint that read-only commands are given. Nothing listens there.
     no_cluster: Ports,
 }
 
@@ -70,7 +71,8 @@ impl ObjectSite {
             .join(name))
     }
 
-    /// `epochctl object`, with the URL after the first word.
+    /// Builds an `epochctl object` command. The store's URL is inserted after the first word of
+    /// `args`.
     pub(super) fn command(&self, writer: &Writer<'_>, args: &str) -> Result<Command> {
         Ok(self.completed(writer.command("object")?, args))
     }

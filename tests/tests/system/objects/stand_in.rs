@@ -1,4 +1,5 @@
-//! A small S3 server in memory, with the quirks of real ones. It checks no signature.
+//! This module defines a small S3 server in memory, with the quirks of real ones. It checks no
+//! signature.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +18,8 @@ use uuid::Uuid;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Quirks {
-    /// The conditional header that the server checks before it reads the body but not again
-    /// afterwards, as SeaweedFS 4.09 does.
+    /// The server checks this conditional header before it reads the body, but not again
+    /// afterwards. SeaweedFS 4.09 does that.
     pub(super) checks_early: Option<&'static str>,
     /// The server serves nothing else while it reads a body.
     pub(super) locks: bool,

@@ -1,4 +1,5 @@
-//! `object sweep` removes only contents that no reader or writer can still need.
+//! This file tests that `object sweep` removes only contents that no reader or writer can still
+//! need.
 
 use std::fs::{self, File};
 use std::io::Write as _;

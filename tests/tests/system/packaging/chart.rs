@@ -1,4 +1,4 @@
-//! What the Helm chart renders and refuses. `kubernetes.sh` installs it.
+//! This file tests what the Helm chart renders and refuses. `kubernetes.sh` installs it.
 
 use std::fs;
 

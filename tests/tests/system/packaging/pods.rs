@@ -1,4 +1,5 @@
-//! The Kubernetes manifests: their pods' commands and probes, run as local processes.
+//! This file tests the Kubernetes manifests, by running their pods' commands and probes as local
+//! processes.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Why a node does not start, its exit code, and whether systemd tries again.
+//! This file tests why a node does not start, its exit code, and whether systemd tries again.
 
 use std::fs;
 use std::net::TcpListener;

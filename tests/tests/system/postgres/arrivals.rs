@@ -1,4 +1,4 @@
-//! Rows that reach a protected table without their fences.
+//! This file tests rows that reach a protected table without their fences.
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_core::Reason;
@@ -16,7 +16,7 @@ const PROTECT: &str = "SELECT epoch_guard.protect('@', '@/{id}');";
 const LOAD: &str = "COPY @ FROM STDIN;\n1\n2\n\\.\n";
 const NOT_READY: Option<Reason> = Some(Reason::NotReady);
 
-/// A certificate that was issued before the test began.
+/// Returns a certificate that was issued before the test began.
 fn earlier(scope: &str) -> String {
     let mut claims = claims(scope, 1);
     claims["iat"] = (now_s() - 600).into();

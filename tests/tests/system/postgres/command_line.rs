@@ -7,7 +7,8 @@ use epoch_tests::ports::Ports;
 use epoch_tests::postgres::Postgres;
 use epoch_tests::shell::Shell;
 
-/// One node, and a server whose database `db` has the guard and protects `report` with `r/{id}`.
+/// Starts one node, and a server whose database `db` has the guard and protects `report` with
+/// `r/{id}`.
 pub(super) async fn installed() -> Result<(Shell, Postgres)> {
     let (shell, postgres) = tokio::try_join!(Shell::with_nodes(1), Postgres::start())?;
     let roles = "CREATE ROLE owner; CREATE ROLE app LOGIN; CREATE DATABASE db";
@@ -32,7 +33,7 @@ pub(super) async fn installed() -> Result<(Shell, Postgres)> {
     Ok((shell, postgres))
 }
 
-/// The certificate of a new grant, whose session outlives the test.
+/// Returns the certificate of a new grant, whose session outlives the test.
 pub(super) async fn grant(shell: &Shell, scope: &str) -> Result<String> {
     let acquire = format!("acquire {scope} --session {}", shell.session("w").await?);
     Ok(text(&shell.json(acquire).await?, "certificate")?.to_owned())

@@ -10,7 +10,8 @@ use tokio_postgres::Client;
 
 use super::{admit, certificate, claims, connect, first_bundle, guarded, now_s, pin, signed};
 
-/// The row of `call` as text, if it has one. `$1` is the certificate.
+/// Runs `call`, and returns its result row as text, if there is one. In `call`, `$1` is the
+/// certificate.
 async fn row_of(client: &Client, call: &str, certificate: &str) -> Result<Option<String>> {
     let sql = format!("SELECT answer::text FROM epoch_guard.{call} answer");
     let row = client.query_opt(&sql, &[&certificate]).await?;
@@ -147,7 +148,8 @@ async fn an_upgrade_passes_a_verification_in_flight_and_an_older_snapshot() -> R
     assert_eq!(refusal, None);
     assert_eq!(admit(&earlier, &certificate("b", 1), "b").await?, None);
 
-    // There are five combs: one for the base point, and one for each of the bundle's four keys.
+    // There are five combs (precomputed tables of a point's multiples): one for the base point, and
+    // one for each of the bundle's four keys.
     let combs = "SELECT count(*) / 1024 FROM epoch_guard.comb_entry";
     assert_eq!(postgres.sql("postgres", combs).await?, "5\n");
     Ok(())

@@ -1,4 +1,5 @@
-//! Scope templates that would be ambiguous, dropped columns, and writes without a certificate.
+//! This file tests scope templates that would be ambiguous, dropped columns, and writes without a
+//! certificate.
 
 use anyhow::Result;
 use epoch_guard::postgres::PostgresGuard;

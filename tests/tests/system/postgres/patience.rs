@@ -1,4 +1,5 @@
-//! A successor ends the stalled transactions of a superseded holder, and no others.
+//! This file tests that a successor ends the stalled transactions of a superseded holder, and no
+//! others.
 
 use anyhow::{Result, ensure};
 use epoch_tests::postgres::Postgres;
@@ -22,7 +23,7 @@ impl Database {
         Ok(Self(postgres))
     }
 
-    /// A connection whose transaction is still open after `sql`.
+    /// Returns a connection whose transaction is still open after `sql`.
     async fn open(&self, user: &str, sql: &str) -> Result<Client> {
         let client = connect(&self.0.url(user, "db")).await?;
         client.batch_execute(&format!("BEGIN; {sql}")).await?;

@@ -1,4 +1,4 @@
-//! Protected tables, privileges, and the bounds of the guard's own tables.
+//! This file tests protected tables, privileges, and the bounds of the guard's own tables.
 
 use anyhow::{Result, ensure};
 use epoch_guard::postgres::{STEPS, Schema};

@@ -1,5 +1,6 @@
-//! A database that may have lost fences accepts only grants that are known to be current.
-//! `test_unattended.py` in the Python package has real workers, and every kind of copy.
+//! This file tests databases that may have lost fences. Such a database accepts only grants that
+//! are known to be current. `test_unattended.py` in the Python package has real workers, and every
+//! kind of copy.
 
 use std::convert::Infallible;
 
@@ -68,7 +69,7 @@ async fn an_old_dump_opens_nothing_and_after_a_reseed_only_current_grants_write(
     shell.cluster.unharmed()
 }
 
-/// A certificate of the grant that answers the challenge.
+/// Returns a certificate of the grant that answers the challenge.
 pub(super) fn answer(scope: &str, epoch: u64, challenge: &str) -> String {
     let mut claims = claims(scope, epoch);
     claims["aud"] = json!([challenge]);

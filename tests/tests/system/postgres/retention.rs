@@ -36,7 +36,8 @@ const SETUP: &str = "SET search_path = epoch_guard, public;
     $$;
     SET TimeZone = UTC";
 
-/// A guard that forgets `jobs/` after 30 days, with a connection of a superuser and of a gateway.
+/// A database whose guard forgets the scopes under `jobs/` after 30 days. It has one connection as
+/// a superuser and one as a gateway.
 struct Database {
     postgres: Postgres,
     admin: Client,
@@ -68,7 +69,7 @@ impl Database {
         answer(&self.app, sql).await
     }
 
-    /// A transaction that has taken its snapshot.
+    /// Returns a transaction that has taken its snapshot.
     async fn open(&self, user: &str, level: &str) -> Result<Client> {
         let client = connect(&self.postgres.url(user, "db")).await?;
         let begin = format!("BEGIN ISOLATION LEVEL {level}; SELECT 1");
@@ -125,7 +126,7 @@ fn epoch_now() -> u64 {
     clock::unix_ms() << 10
 }
 
-/// SQL that admits a write, and returns the revision.
+/// Builds SQL that admits a write. The SQL returns the revision.
 fn admit(scope: &str, epoch: u64) -> String {
     let certificate = certificate(scope, epoch);
     format!("SELECT revision FROM epoch_guard.admit('{certificate}', '{scope}');")
@@ -141,8 +142,8 @@ fn bystander() -> String {
     admit("bystander", epoch_now())
 }
 
-/// SQL that confirms the grant, and begins the call `md5(scope)` with a guessed intent. It returns
-/// whether the call is to be sent.
+/// Builds SQL that confirms the grant, and begins the call `md5(scope)` with a guessed intent. The
+/// SQL returns whether the call is to be sent.
 fn begin_call(scope: &str, epoch: u64) -> String {
     let grant = format!("'{}', '{scope}'", certificate(scope, epoch));
     format!(

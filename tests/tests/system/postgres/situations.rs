@@ -54,8 +54,8 @@ fn rows() -> Result<Vec<Row>> {
     lines.map(parse).collect()
 }
 
-/// The table's word for how a call ended. An error that has no word is returned as its own text,
-/// and matches no row.
+/// Returns the word that `tests/situations.txt` uses for this outcome of a call. An error that has
+/// no such word is returned as its own text, and matches no row.
 fn told(result: Result<Admitted, WriteError<io::Error>>) -> String {
     match result {
         Ok(admitted) if admitted.replayed => "replayed".into(),
@@ -189,7 +189,7 @@ impl<C: Connection> Stage<'_, C> {
         Ok(holder.write(connection, "b").await)
     }
 
-    /// What the block does after it has written the entry `a`.
+    /// Runs the rest of the row's transaction block, after the block has written the entry `a`.
     async fn go_on(&self, transaction: &mut impl Transaction) -> Result<()> {
         let holder = &self.holder;
         let elsewhere = &mut (self.connect)().await?;
@@ -259,7 +259,7 @@ impl<C: Connection> Stage<'_, C> {
     }
 }
 
-/// The scope that the database demands for the row, or `None` if it refuses to give it one.
+/// Returns the scope that the database demands for the row, or `None` if it refuses to give it one.
 async fn scope_of(admin: &Client, [template, kind, value]: [&str; 3]) -> Result<Option<String>> {
     let script = format!(
         "CREATE TABLE spelled (a {kind}, b text); SELECT epoch_guard.protect('spelled', '{template}');

@@ -18,8 +18,8 @@ const ORDER: [u8; 32] = [
     0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
 ];
 
-/// The same signature with S replaced by S + L. The equation still holds, but RFC 8032 refuses the
-/// signature.
+/// Returns the same signature with S replaced by S + L. The equation still holds, but RFC 8032
+/// refuses the signature.
 fn with_order_added(mut signature: [u8; 64]) -> [u8; 64] {
     let mut carry = 0;
     for (byte, order) in signature[32..].iter_mut().zip(ORDER) {
@@ -82,8 +82,8 @@ async fn ed25519_agrees_with_the_library() -> Result<()> {
             expected.is_ok(),
             "{public:?} {signature:?}"
         );
-        // Also verify with half of the comb deleted. That is slow, so do it only for every fifth
-        // case.
+        // Also verify with half of the comb (the key's precomputed table) deleted. That is slow, so
+        // do it only for every fifth case.
         if n % 5 == 0 {
             let damage = "BEGIN; DELETE FROM epoch_guard.comb_entry WHERE number >= 512";
             owner.batch_execute(damage).await?;
@@ -100,8 +100,8 @@ async fn ed25519_agrees_with_the_library() -> Result<()> {
     Ok(())
 }
 
-/// Valid signatures over payloads that are odd or wrong. In the list of changes, `null` removes a
-/// member.
+/// Returns valid signatures over payloads that are odd or wrong. In the list of changes, `null`
+/// removes a member.
 fn odd_claims() -> Vec<String> {
     let (now, hash) = (now_s(), "A".repeat(43));
     let epoch_at = |seconds: u64| ((now + seconds) * 1_000) << 10;
@@ -145,7 +145,8 @@ fn odd_claims() -> Vec<String> {
     tokens
 }
 
-/// Valid signatures over texts that are odd or wrong, and valid texts with one character changed.
+/// Returns valid signatures over texts that are odd or wrong, and valid texts with one character
+/// changed.
 fn odd_texts() -> Vec<String> {
     let (usual, payload) = (header(1, "epoch+jwt"), claims(SCOPE, 42).to_string());
     let deep = format!(r#"{{"a":{}{},"#, "[".repeat(200), "]".repeat(200));

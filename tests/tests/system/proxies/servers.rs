@@ -1,4 +1,5 @@
-//! A cluster that clients reach only through real proxies, which run the manual's configurations.
+//! Starts a cluster that clients can reach only through real proxies. The proxies use the manual's
+//! configurations.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -158,7 +159,7 @@ fn blocks(page: &str, kind: &str) -> String {
     blocks.filter_map(|it| it.strip_prefix(kind)).collect()
 }
 
-/// A complete nginx configuration around `servers`. It adds only what keeps nginx in the
+/// Returns a complete nginx configuration around `servers`. It adds only what keeps nginx in the
 /// foreground, and its files in `folder`.
 fn nginx_config(folder: &Path, servers: &str) -> String {
     let folder = folder.display();

@@ -1,4 +1,4 @@
-//! Watches that never reconnect, so that they fail if a proxy ends them.
+//! These watches never reconnect, so they fail if a proxy ends them.
 
 use std::sync::Arc;
 
@@ -71,7 +71,7 @@ impl Watcher {
         }
     }
 
-    /// The holders that a scope was granted to so far, in order.
+    /// Returns the holders that a scope was granted to so far, in order.
     pub(super) fn grantees(&self, scope: &str) -> Result<Vec<String>> {
         ensure!(
             !self.reader.is_finished(),

@@ -1,4 +1,5 @@
-//! A restore says who has access, and the root key's holder can make a new operator.
+//! This file tests that a restore reports who has access, and that the root key's holder can make a
+//! new operator.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

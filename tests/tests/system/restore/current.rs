@@ -1,5 +1,5 @@
-//! A node that is cut off answers with current data or with an error, never with its own stale
-//! data.
+//! This file tests that an isolated node answers with current data or with an error, never with its
+//! own stale data.
 
 use std::io::Cursor;
 
@@ -11,8 +11,8 @@ use epoch_tests::proxy::{Pass, Proxies};
 use epoch_tests::scale;
 use epochd_store::snapshot::Backup;
 
-/// The number of grants in a backup that is fetched with a single call, as older versions of
-/// `epochctl` do.
+/// Returns the number of grants in a backup that is fetched with a single call, as older versions
+/// of `epochctl` do.
 async fn grants_in_backup(endpoints: &str) -> Result<usize> {
     let (mut parts, mut bytes) = (scale::client(endpoints)?.backup().await?, Vec::new());
     while let Some(part) = parts.next().await? {

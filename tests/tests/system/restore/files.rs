@@ -1,4 +1,4 @@
-//! Backups through pipes, and operators' files behind links.
+//! This file tests backups through pipes, and operators' files behind links.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! Backups that the nodes write by themselves.
+//! This file tests backups that the nodes write by themselves.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! A client stays with the cluster that it first reached, wherever that cluster's hints lead.
+//! This file tests that a client stays with the cluster that it first reached, wherever that
+//! cluster's hints lead.
 
 use std::fs;
 use std::time::Duration;

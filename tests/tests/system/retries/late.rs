@@ -1,5 +1,5 @@
-//! `epochctl acquire` reports the true outcome if its first try arrives after the retry was
-//! refused.
+//! This file tests that `epochctl acquire` reports the true outcome if its first try arrives after
+//! the retry was refused.
 
 use anyhow::{Context as _, Result};
 use epoch_tests::cluster::Cluster;

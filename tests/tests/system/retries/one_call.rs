@@ -1,5 +1,5 @@
-//! An `Open` call that also acquires a scope: when it is retried after a lost answer, and when a
-//! copy of it arrives late.
+//! This file tests an `Open` call that also acquires a scope. The call is retried after a lost
+//! answer, or a copy of it arrives late.
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, number, text};

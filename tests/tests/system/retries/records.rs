@@ -1,4 +1,4 @@
-//! A record write takes effect once at most, and never after a later one.
+//! This file tests that a record write takes effect once at most, and never after a later one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! `epochctl release` reports the true outcome if its answer is lost, and its retry finds the next
-//! holder.
+//! This file tests that `epochctl release` reports the true outcome if its answer is lost, and its
+//! retry finds the next holder.
 
 use anyhow::Result;
 use epoch_tests::cluster::{Cluster, number};

@@ -1,4 +1,5 @@
-//! `epochctl` reports the true outcome of a change whose first answer was lost.
+//! This file tests that `epochctl` reports the true outcome of a change whose first answer was
+//! lost.
 
 use std::fs;
 use std::sync::Arc;

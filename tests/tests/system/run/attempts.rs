@@ -1,4 +1,4 @@
-//! `run --task --attempt`, and the commands that show attempts.
+//! This file tests `run --task --attempt`, and the commands that show attempts.
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::text;

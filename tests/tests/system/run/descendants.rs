@@ -1,4 +1,5 @@
-//! Processes that the command starts end with it, however they try to get away.
+//! This file tests that when the command ends, the processes that it has started end too, however
+//! they try to escape.
 
 use std::fs::File;
 
@@ -14,7 +15,7 @@ use super::loss::LOST;
 
 /// Every process of this script inherits a lock on the file `alive`. The two processes that keep
 /// forking stop by themselves once the test's folder is gone. The script `hop` keeps restarting
-/// itself. If it also leaves the process group, only a subreaper can catch it.
+/// itself. If `hop` also leaves the process group, only a subreaper can catch it.
 const RUNAWAYS: &str = r#"
     exec 9> alive 2> /dev/null; flock 9
     timeout 1h sh -c 'trap "echo > terminated; exit" TERM; echo > group; sleep 600 & wait' &

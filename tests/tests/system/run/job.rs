@@ -1,4 +1,5 @@
-//! Shell scripts under `epochctl run`. A script reports by writing files into its working folder.
+//! Runs shell scripts under `epochctl run`. A script reports by writing files into its working
+//! folder.
 
 use std::fs;
 use std::path::PathBuf;
@@ -20,7 +21,8 @@ pub(super) struct RunJob<'a> {
     pub(super) folder: PathBuf,
 }
 
-/// A process's state letter, if the process exists: `T` is stopped, `Z` has ended and is not reaped.
+/// Returns a process's state letter, if the process exists: `T` is stopped, `Z` has ended and is
+/// not reaped.
 fn state_of(pid: &str) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The state follows the name, which is in parentheses and may contain anything.
@@ -47,7 +49,8 @@ impl<'a> RunJob<'a> {
         })
     }
 
-    /// `epochctl run` of a script. Unless `flags` set a TTL, the session outlives the test.
+    /// Builds the `epochctl run` command for a script. Unless `flags` set a TTL, the session
+    /// outlives the test.
     pub(super) fn command(&self, flags: &str, script: &str) -> Result<Command> {
         self.command_under(None, flags, script)
     }
@@ -83,8 +86,8 @@ impl<'a> RunJob<'a> {
         self.read("ready").await.map(|_pid| run)
     }
 
-    /// Starts a script that keeps writing `beat` from another session, and stops its `run` with a
-    /// signal.
+    /// Starts a script that keeps writing the file `beat` from another process session. Then stops
+    /// the script's `run` with `signal`.
     pub(super) async fn suspended(&self, flags: &str, signal: Signal) -> Result<Subprocess> {
         // The script uses `sleep &`, which forks. A plain `sleep` would vfork, and a shell that is
         // stopped in the middle of a vfork never shows state `T`.

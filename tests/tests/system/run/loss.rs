@@ -1,4 +1,5 @@
-//! The scope is lost while the command runs. Cases that wait for a TTL run side by side.
+//! In these tests the scope is lost while the command runs. The cases that have to wait for a TTL
+//! run concurrently.
 
 use std::process::Stdio;
 
@@ -15,7 +16,7 @@ use super::job::{RunJob, UNTIL_GO};
 /// The exit code of `run` after a loss.
 pub(super) const LOST: i32 = 124;
 
-/// A command that handles TERM, with a child in another session that ignores it.
+/// A script that handles TERM. Its child runs in another process session, and ignores TERM.
 pub(super) const FAMILY: &str = r#"
     trap 'echo > terminated; exit 0' TERM
     setsid sh -c 'trap "" TERM; echo $$ > child; exec sleep 600' &
@@ -54,7 +55,8 @@ async fn a_revoke_ends_the_command_even_if_nobody_reads_the_messages() -> Result
     run.output().await?.exits(LOST, &["EPOCH_SUPERSEDED"])?;
     family_has_ended(&job).await?;
 
-    // The script's own stderr is redirected, or the shell would block on the pipe too.
+    // The script's own stderr is redirected, because otherwise the shell would block on the full
+    // pipe too.
     let (job, pipe) = (RunJob::new(&shell, "full-stderr")?, FullPipe::new()?);
     let mut command = job.command("", &format!("exec 2> /dev/null; {FAMILY}"))?;
     let run = Subprocess::spawn(command.stdout(Stdio::null()).stderr(pipe.end()?))?;

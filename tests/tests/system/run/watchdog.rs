@@ -1,4 +1,5 @@
-//! `run` or its watchdog is killed, and the other ends the command.
+//! This file tests that if either `run` or its watchdog is killed, the surviving process ends the
+//! command.
 
 use anyhow::{Context as _, Result};
 use epoch_tests::binaries::binary;

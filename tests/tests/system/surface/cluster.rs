@@ -1,4 +1,5 @@
-//! What every node of a cluster serves: forwarded calls, status, health and metrics.
+//! This file tests what every node of a cluster serves: forwarded calls, status, health and
+//! metrics.
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::{Cluster, array, number, text};

@@ -1,4 +1,4 @@
-//! What only gRPC has: health, reflection, and keepalives as a stream.
+//! This file tests what only gRPC has: health, reflection, and keepalives as a stream.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! `epochd join` makes a folder only if the given CA lets the node and its cluster accept each
-//! other.
+//! This file tests that `epochd join` makes a folder only if the given CA lets the node and its
+//! cluster accept each other.
 
 use std::fs;
 use std::path::Path;

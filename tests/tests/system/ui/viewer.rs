@@ -1,4 +1,5 @@
-//! As much of a browser as the tests need: a cookie, server-sent events, and the text of HTML.
+//! Imitates the parts of a browser that the tests need: it keeps a cookie, reads server-sent
+//! events, and extracts the text from HTML.
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::Cluster;
@@ -63,7 +64,7 @@ pub(super) struct Events {
 }
 
 impl Events {
-    /// The next event's name and data; `None` at the end of the stream.
+    /// Returns the next event's name and data; `None` at the end of the stream.
     pub(super) async fn next(&mut self) -> Result<Option<(String, String)>> {
         loop {
             if let Some(end) = self.unread.windows(2).position(|two| two == b"\n\n") {
@@ -86,7 +87,7 @@ impl Events {
         }
     }
 
-    /// The HTML of the first event whose section `id` has `text`.
+    /// Returns the HTML of the first event whose section `id` has `text`.
     pub(super) async fn until(&mut self, id: &str, text: &str) -> Result<String> {
         let mut shown = String::new();
         loop {
@@ -101,7 +102,7 @@ impl Events {
     }
 }
 
-/// The parts of a text that follow `open`, each up to `close`.
+/// Returns the parts of a text that follow `open`, each up to `close`.
 pub(super) fn between<'a>(
     text: &'a str,
     open: &'a str,
@@ -111,7 +112,7 @@ pub(super) fn between<'a>(
     rests.filter_map(move |rest| rest.split(close).next())
 }
 
-/// The text of a section as a reader sees it, with single spaces.
+/// Returns the text of a section as a reader sees it, with single spaces.
 pub(super) fn section(html: &str, id: &str) -> Result<String> {
     let open = format!(r#"<section id="{id}""#);
     let inside = between(html, &open, "</section>").next();

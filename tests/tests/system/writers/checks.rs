@@ -1,4 +1,4 @@
-//! What holds for git and for object stores alike.
+//! These checks apply to both git and object stores.
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::command_line::run;
@@ -88,7 +88,7 @@ pub(crate) async fn awkward_scopes_get_distinct_fences(
     Ok(())
 }
 
-/// Unusable forms of a stored fence, each with the cause that the error must name.
+/// Returns unusable forms of a stored fence, each with the cause that the error must name.
 pub(crate) fn damaged(good: &str, other_scope: &'static str) -> [(String, &'static str); 3] {
     [
         (good[..good.len() - 1].to_owned(), "EOF"),

@@ -1,4 +1,4 @@
-//! A write that is held at a chosen point, and whose processes are then stopped with SIGSTOP.
+//! Holds a write at a chosen point, and then stops the write's processes with SIGSTOP.
 
 use anyhow::{Context as _, Result};
 use epoch_tests::command_line::{ProcessOutput, Subprocess, captured};
@@ -29,8 +29,8 @@ fn pid(id: u32) -> Result<Pid> {
 }
 
 impl Paused {
-    /// Starts a write, and stops it at its point. `reached` gets the process id, and returns when
-    /// the write is held.
+    /// Starts a write, and stops it at its pause point. The callback `reached` gets the process id,
+    /// and returns once the write is held at that point.
     pub(crate) async fn start(
         mut write: Command,
         reached: impl AsyncFnOnce(u32) -> Result<Hold>,

@@ -92,7 +92,8 @@ async fn play_one<S: Site>(
     Ok(())
 }
 
-/// Nobody revokes: A's lease expires during its pause, while B waits under `epochctl run`.
+/// Plays the story without a revoke: A's lease expires during its pause, while B waits under
+/// `epochctl run`.
 pub(crate) async fn play_with_expiry<S: Site>(shell: &Shell, site: &S) -> Result<()> {
     let a = Writer::take(shell, "a", SCOPE, "2s").await?;
     succeeds(&mut site.advance(&a)?).await?;

@@ -12,7 +12,8 @@ use super::{Sample, sample, session};
 
 const SCOPE: &str = "reports/research-note";
 
-/// The HTTP and the gRPC sample of one request. With `GET`, the route must hold the whole request.
+/// Builds the HTTP sample and the gRPC sample of one request. For a `GET`, the route must contain
+/// the whole request.
 fn both<R>(rpc: &str, route: &str, fields: Value) -> [Sample; 2]
 where
     R: Message + Serialize + DeserializeOwned,

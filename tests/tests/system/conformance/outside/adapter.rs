@@ -1,4 +1,5 @@
-//! What git and object stores share: one `epochctl` process for each request, and its answer.
+//! The adapter that git and object stores share. It runs one `epochctl` process for each request,
+//! and reads the answer from that process.
 
 use std::fs;
 use std::ops::ControlFlow;
@@ -106,7 +107,7 @@ impl Epochctl {
     }
 }
 
-/// A name for a ref, key or folder that depends only on the text.
+/// Derives a name for a ref, key or folder. The name depends only on the text.
 pub(super) fn name_of(text: &str) -> String {
     let digest = PayloadDigest::of(text.as_bytes()).0;
     digest[..8]

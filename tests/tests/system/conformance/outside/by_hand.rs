@@ -1,4 +1,5 @@
-//! Pushes with plain git and a hand-made fence commit, which only the server's hook can refuse.
+//! Makes pushes with plain git and a hand-made fence commit. Only the server's hook can refuse such
+//! a push.
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;

@@ -94,7 +94,7 @@ impl ScopeRemote {
     }
 }
 
-/// A commit without files, whose id is the same in every clone.
+/// Returns a commit without files, whose id is the same in every clone.
 pub(super) async fn commit(
     repository: &Repository,
     parent: Option<&str>,

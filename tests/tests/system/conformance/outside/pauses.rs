@@ -39,7 +39,7 @@ pub(super) fn git_shim(folder: &Path) -> Result<String> {
     Ok(format!("{}:{}", folder.display(), env::var("PATH")?))
 }
 
-/// The pause points of one process, and the one at which it waits.
+/// Controls the pause points of one process, and tracks at which point the process is waiting.
 pub(super) enum Pauses {
     Scripts {
         listener: TcpListener,

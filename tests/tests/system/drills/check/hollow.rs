@@ -1,4 +1,4 @@
-//! Histories that break no promise, but that `drill check` must still not pass.
+//! This file tests histories that break no promise, but that `drill check` must still not pass.
 
 use serde_json::json;
 

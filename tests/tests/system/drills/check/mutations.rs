@@ -1,6 +1,6 @@
-//! What a faulty cluster or guard could do, as mutations of a real history. Each mutation follows
-//! from the text of a promise in `guarantees.md`. Many also change the neighbouring lines, as the
-//! real fault would.
+//! Defines mutations of a real history, which imitate what a faulty cluster or guard could do. Each
+//! mutation follows from the text of a promise in `guarantees.md`. Many also change the
+//! neighbouring lines, as the real fault would.
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -20,7 +20,7 @@ fn refused(reason: &str) -> Value {
     json!({"outcome": "refused", "reason": reason, "epoch": null})
 }
 
-/// A random grant whose previous and next grants have the same term and leader as it has.
+/// Picks a random grant that has the same term and leader as the grants before and after it.
 fn amid_a_term<'a>(s: &'a Sample, random: &mut StdRng) -> Option<&'a Grant> {
     let first = random.random_range(..s.grants.len() - 2);
     let three = &s.grants[first..first + 3];
@@ -34,7 +34,7 @@ fn amid_a_term<'a>(s: &'a Sample, random: &mut StdRng) -> Option<&'a Grant> {
     is_between.then_some(&three[1])
 }
 
-/// A write that was refused, and the first line that admits a newer holder of its scope.
+/// Returns a write that was refused, and the first line that admits a newer holder of its scope.
 fn late_write(s: &Sample, random: &mut StdRng) -> Option<(usize, usize)> {
     let late = s.any(&json!({"call": "write", "outcome": "refused"}), random)?;
     let rows = s.find(&json!({"event": "admitted", "scope": s.lines[late]["scope"]}));
@@ -44,7 +44,7 @@ fn late_write(s: &Sample, random: &mut StdRng) -> Option<(usize, usize)> {
     Some((late, *rows.get(own + 1)?))
 }
 
-/// Two rows of one scope with different epochs, in their order.
+/// Returns two rows of one scope with different epochs, in their order.
 fn rows(s: &Sample, random: &mut StdRng) -> Option<(usize, usize)> {
     let old = s.any(&json!({"event": "admitted"}), random)?;
     let new = s.any(
@@ -54,7 +54,7 @@ fn rows(s: &Sample, random: &mut StdRng) -> Option<(usize, usize)> {
     (old < new && s.lines[old]["epoch"] != s.lines[new]["epoch"]).then_some((old, new))
 }
 
-/// A keepalive, and the next keepalive of its session, which follows within a second.
+/// Returns a keepalive, and the next keepalive of its session, which follows within a second.
 fn renewals(s: &Sample, random: &mut StdRng) -> Option<(usize, usize)> {
     let one = s.any(&json!({"call": "keepalive"}), random)?;
     let all = s.find(&json!({"call": "keepalive", "session": s.lines[one]["session"]}));
@@ -62,7 +62,8 @@ fn renewals(s: &Sample, random: &mut StdRng) -> Option<(usize, usize)> {
     (s.at_us(next) < number(&s.lines[one], "sent_us") + 1_000_000).then_some((one, next))
 }
 
-/// A handover whose first holder releases, and still renews its session after the second grant.
+/// Picks a handover in which the first holder releases the scope, and still renews its session
+/// after the second holder's grant.
 fn live_handover<'a>(s: &'a Sample, random: &mut StdRng) -> Option<(&'a Grant, &'a Grant)> {
     let (first, second) = s.handover(random)?;
     let renewals = s.find(&json!({"call": "keepalive", "session": s.logged(first, "session")}));

@@ -123,8 +123,8 @@ impl Sample {
         grant.next.map(|next| &self.grants[next])
     }
 
-    /// Two successive grants of a scope, with no fault between them, and with at least one unused
-    /// epoch between their epochs.
+    /// Returns two successive grants of a scope, with no fault between them, and with at least one
+    /// unused epoch between their epochs.
     pub(super) fn pair(&self, random: &mut StdRng) -> Option<(&Grant, &Grant)> {
         let first = self.grant(random)?;
         let second = self.next(first)?;

@@ -42,7 +42,7 @@ pub(super) enum Caller {
     Library(Log),
 }
 
-/// An answer that is no refusal, with the gateway's marks.
+/// An answer other than a refusal, with the marks that the gateway has added to it.
 struct Answer {
     is_error: bool,
     is_replay: bool,

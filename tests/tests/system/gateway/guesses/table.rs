@@ -14,7 +14,8 @@ pub(super) const ROUTES: [(&str, &str); 5] = [
     ("keyed", ""),
 ];
 
-/// One line of the table, over one transport. The expected results are not passed to a caller.
+/// One line of the table, to be run over one transport. The expected results are not passed to a
+/// caller.
 #[derive(Serialize)]
 pub(super) struct Row {
     /// The row's id, such as `line-70-http`. It is part of each call's content, and names the task.

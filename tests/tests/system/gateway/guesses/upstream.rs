@@ -1,4 +1,5 @@
-//! An API and an MCP server that give each row's answers, and record its effects.
+//! This module defines an API and an MCP server that give each row's answers, and record its
+//! effects.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The cases that apply only to HTTP, or only to stdio.
+//! This file tests the cases that apply only to HTTP, or only to stdio.
 
 use anyhow::Result;
 use epoch_tests::{eventually, wait};

@@ -1,4 +1,4 @@
-//! Both ends of an MCP gateway: the test is the client, and the server too.
+//! Lets a test play both the client and the server of an MCP gateway.
 
 use std::fs::File;
 use std::process::Stdio;

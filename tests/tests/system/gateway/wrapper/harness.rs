@@ -1,5 +1,5 @@
-//! A wrapper whose process ids the test knows. The test acts as the wrapper's client, and answers
-//! for its server.
+//! This module defines a wrapper whose process ids the test knows. The test acts as the wrapper's
+//! client, and answers for its server.
 
 use std::fs;
 use std::process::{ExitStatus, Stdio};
@@ -37,7 +37,7 @@ pub(super) fn tool(name: &str) -> Value {
     json!({"jsonrpc": "2.0", "id": name, "method": "tools/call", "params": {"name": name}})
 }
 
-/// The reason with which a tool's text or an error's message begins.
+/// Returns the reason with which a tool's text or an error's message begins.
 pub(super) fn reason(response: &Value) -> &str {
     let text = response["result"]["content"][0]["text"].as_str();
     let text = text.or(response["error"]["message"].as_str());
@@ -57,7 +57,7 @@ pub(super) fn agent_id(site: &Site) -> Result<u32> {
     Ok(fs::read_to_string(site.path("agent"))?.trim().parse()?)
 }
 
-/// An agent and its wrapper, under one `run` for each scope.
+/// Starts an agent and its wrapper. They run under one `epochctl run` for each of `scopes`.
 pub(super) fn under_run(site: &Site, scopes: &[&str], flags: &str) -> Result<Command> {
     let wrapper = site.command(format!("{STDIO} {flags}"))?.into_std();
     let mut run = Command::new("env");
@@ -165,7 +165,8 @@ impl Wrapper {
         Ok(())
     }
 
-    /// The next line that reached a server that has since exited. Empty if there was none.
+    /// Call this after the server has exited. Returns the next line that had reached the server.
+    /// Returns an empty string if there is no such line.
     pub(super) async fn unread_by_server(&mut self) -> Result<String> {
         next_line(&mut self.server).await
     }

@@ -1,4 +1,5 @@
-//! Which scopes the guard forgets, and that it still refuses late writes to them afterwards.
+//! This file tests which scopes the guard forgets, and that it still refuses late writes to them
+//! afterwards.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! An intent is replayed for exactly its lifetime.
+//! This file tests that an intent is replayed for exactly its lifetime.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! Rules and floors through the command line, upgrades and restores.
+//! This file tests rules and floors through the command line, upgrades and restores.
 
 use anyhow::{Result, ensure};
 use epoch_guard::postgres::{STEPS, Schema};

@@ -1,4 +1,4 @@
-//! The sweep keeps the tables small, and disturbs no writer.
+//! This file tests that the sweep keeps the tables small, and disturbs no writer.
 
 use anyhow::Result;
 
