@@ -15,13 +15,13 @@ const ERROR: u8 = 1;
 pub(crate) const USAGE: u8 = 2;
 /// The scope is held, or waiting for it ended.
 const HELD: u8 = 3;
-/// The grant or its session has ended: stop.
+/// The grant or its session has ended, so the caller must stop its work.
 pub(crate) const SUPERSEDED: u8 = 4;
 /// No node could serve the call.
 pub(crate) const UNAVAILABLE: u8 = 6;
 /// `run`: the grant was lost while the command ran.
 pub(crate) const RUN_LOST: u8 = 124;
-/// `run`: not acquired, or `run` itself failed.
+/// `run`: the scope was not acquired, or `run` itself failed.
 pub(crate) const RUN_FAILED: u8 = epochctl_supervisor::watchdog::FAILED;
 /// `run`: the command cannot be executed.
 pub(crate) const RUN_CANNOT_EXECUTE: u8 = 126;
@@ -55,7 +55,7 @@ impl CliError {
         Self::new(ERROR, "ERROR", message, next_step)
     }
 
-    /// Wrong input, detected without a node.
+    /// Builds the error for wrong input that was detected without asking a node.
     pub(crate) fn usage(message: impl Display, next_step: impl Display) -> Self {
         Self::new(USAGE, Reason::InvalidArgument.as_str(), message, next_step)
     }
@@ -64,7 +64,7 @@ impl CliError {
         Self::new(UNAVAILABLE, "UNAVAILABLE", message, next_step)
     }
 
-    /// A refusal with a public reason, and that reason's next step.
+    /// Builds a refusal with a public reason. Its advice is that reason's standard next step.
     pub(crate) fn refused(reason: Reason, message: impl Display) -> Self {
         Self::new(
             code_of(reason),
@@ -74,7 +74,7 @@ impl CliError {
         )
     }
 
-    /// A signed text that does not verify.
+    /// Builds the error for a signed text that does not verify.
     pub(crate) fn invalid(message: impl Display) -> Self {
         Self::refused(Reason::CertificateInvalid, message).with_next_step("do not accept it")
     }

@@ -1,4 +1,5 @@
-//! Bounded reads, and secret files that are created once and readable only by their owner.
+//! Reads files up to a size limit, and creates secret files. A secret file is never overwritten, and
+//! only its owner can read it.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -82,7 +83,7 @@ pub(crate) fn create_secret(path: &Path, what: &str, content: &str) -> CliResult
     created.map_err(|error| unwritable(CliError::usage, what, path, &error))
 }
 
-/// A temporary file in the folder of `path`. Its mode is 0600, whatever the umask.
+/// Creates a temporary file in the folder of `path`. Its mode is 0600, whatever the umask is.
 pub(crate) fn temporary_for(path: &Path) -> io::Result<NamedTempFile> {
     NamedTempFile::new_in(folder_of(path))
 }
@@ -99,7 +100,7 @@ fn folder_of(path: &Path) -> &Path {
     parent.unwrap_or(Path::new("."))
 }
 
-/// The error for a new file that could not be written. `kind` decides its exit code.
+/// Returns the error for a new file that could not be written. `kind` decides its exit code.
 pub(crate) fn unwritable(
     kind: fn(String, &'static str) -> CliError,
     what: &str,

@@ -1,9 +1,9 @@
-//! The holder's name, for commands that open a session without `--holder`.
+//! Chooses the holder's name for commands that open a session without `--holder`.
 
 use epoch_client::{Client, Error, ErrorKind, v1};
 use epoch_core::Holder;
 
-/// `HOST:PID`, as in the Python and npm packages.
+/// Returns `HOST:PID`, the same default name that the Python and npm packages use.
 pub(crate) fn of_this_process() -> String {
     let system = rustix::system::uname();
     let host = system.nodename().to_string_lossy();

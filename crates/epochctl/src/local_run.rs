@@ -1,4 +1,5 @@
-//! What `drill run` and `bench` share: finding the servers to start, and the folder for the report.
+//! This module has what `drill run` and `bench` share: it finds the servers to start, and creates the
+//! folder for the report.
 
 use std::fs;
 use std::path::{Path, PathBuf};

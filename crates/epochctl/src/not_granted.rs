@@ -40,8 +40,8 @@ impl Wanted<'_> {
         self.reworded(error, state.flatten())
     }
 
-    /// The scope that was refused. If several scopes were requested, the node's message begins with
-    /// that scope.
+    /// Returns the scope that was refused. If several scopes were requested, the node's message begins
+    /// with that scope.
     fn refused_scope(&self, error: &CliError) -> &Scope {
         let is_named = |scope: &&Scope| error.message.starts_with(&format!("{scope}: "));
         self.scopes.iter().find(is_named).unwrap_or(&self.scopes[0])
@@ -95,8 +95,8 @@ impl Wanted<'_> {
     }
 }
 
-/// The scope's state, if the caller may read it. The permission is checked before the read, because the
-/// node would record a denied read in its metrics and its audit log.
+/// Returns the scope's state if the caller may read it. The permission is checked before the read,
+/// because the node would record a denied read in its metrics and its audit log.
 async fn readable_state(client: &Client, scope: &Scope) -> Option<v1::ScopeState> {
     let caller = client.who_am_i(v1::WhoAmIRequest {}).await.ok()?;
     let allows_read = |permission: &v1::Permission| {
@@ -117,7 +117,8 @@ async fn readable_state(client: &Client, scope: &Scope) -> Option<v1::ScopeState
 mod tests {
     use super::*;
 
-    /// The text of a node's refusal for `scopes`, while `holder` holds the refused scope.
+    /// Returns the error text for a node's refusal to grant `scopes`, given that `holder` holds the
+    /// refused scope.
     fn text(scopes: &[&str], has_request_id: bool, reason: Reason, holder: Option<&str>) -> String {
         let scopes: Vec<_> = scopes.iter().map(|name| name.parse().unwrap()).collect();
         let wanted = Wanted {

@@ -1,4 +1,4 @@
-//! Results on stdout, remarks and errors on stderr.
+//! Prints results on stdout, and remarks and errors on stderr.
 
 use std::fmt::Display;
 use std::io::{ErrorKind, IsTerminal as _, Write as _};
@@ -89,7 +89,7 @@ pub(crate) fn remark(text: impl Display) {
     stderr::send(format!("note: {}", escape::line(&text.to_string())));
 }
 
-/// For `map_err`: prints `advice` if the failed call may have taken effect.
+/// Returns a function for `map_err` that prints `advice` if the failed call may have taken effect.
 pub(crate) fn remark_if_unknown(
     advice: impl Display,
 ) -> impl FnOnce(epoch_client::Error) -> CliError {
@@ -116,7 +116,7 @@ fn unwritable(error: impl Display) -> CliError {
     CliError::local(message, "check where it goes")
 }
 
-/// Names and values, one pair a line.
+/// Formats names and values, with one pair on each line.
 pub(crate) fn pairs(pairs: &[(&str, &dyn Display)]) -> String {
     let row = |(name, value): &(&str, &dyn Display)| [name.to_string(), value.to_string()];
     aligned(pairs.iter().map(row))
@@ -125,14 +125,14 @@ pub(crate) fn pairs(pairs: &[(&str, &dyn Display)]) -> String {
 /// A column's header, and how to get its cell from an item.
 type TableColumn<'a, T> = (&'a str, &'a dyn Fn(&T) -> String);
 
-/// A header line, then one line for each item.
+/// Formats a table: a header line, then one line for each item.
 pub(crate) fn table<T>(items: &[T], columns: &[TableColumn<'_, T>]) -> String {
     let header: Vec<_> = columns.iter().map(|(name, _)| name.to_string()).collect();
     let row = |item| columns.iter().map(|(_, cell)| cell(item)).collect();
     aligned(std::iter::once(header).chain(items.iter().map(row)))
 }
 
-/// Rows of cells in aligned columns, without borders.
+/// Formats rows of cells in aligned columns, without borders.
 pub(crate) fn aligned(rows: impl IntoIterator<Item: IntoIterator<Item = String>>) -> String {
     let mut table = comfy_table::Table::new();
     table.load_style(presets::NOTHING);

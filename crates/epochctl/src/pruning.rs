@@ -1,4 +1,5 @@
-//! What `git` and `object` share for `prune` and `retention`: flags, the cluster's facts, and reports.
+//! This module has what `git` and `object` share for `prune` and `retention`: the flags, the facts that
+//! are fetched from the cluster, and the reports.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,8 +25,8 @@ pub(crate) struct PruneArgs {
     /// used for one job only.
     #[arg(long, required_unless_present = "intents_only", value_parser = prefix)]
     prefix: Option<String>,
-    /// Remove a fence that was unused for this long, such as 30d. Choose more than the delay of your
-    /// job queue's latest retry.
+    /// Remove a fence that was unused for this long, such as 30d. The time must exceed the longest
+    /// delay after which your job queue may retry a job.
     #[arg(long, visible_alias = "older-than", value_name = "DURATION", value_parser = positive)]
     #[arg(required_unless_present = "intents_only")]
     after: Option<Duration>,
@@ -48,8 +49,8 @@ fn prefix(text: &str) -> Result<String, String> {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct IntentAgeArg {
-    /// How long a repeated write with the same intent id is recognised, for all scopes and writers. A
-    /// new store uses 7d.
+    /// How long the store recognises a repeated write by its intent id. The setting applies to all
+    /// scopes and writers. A new store uses 7d.
     #[arg(long, value_name = "DURATION", value_parser = intent_age)]
     pub(crate) intent_age: Option<IntentLifetime>,
 }

@@ -14,7 +14,7 @@ pub(crate) fn parse(line: &str) -> Result<CtlArgs, clap::Error> {
     CtlArgs::read(&words.map(Into::into).collect::<Vec<_>>())
 }
 
-/// A temporary file and its path.
+/// Creates a temporary file that contains `text`, and returns the file and its path.
 pub(crate) fn file_with(text: &str) -> (NamedTempFile, String) {
     let file = NamedTempFile::new().unwrap();
     std::fs::write(file.path(), text).unwrap();
@@ -38,7 +38,7 @@ pub(crate) fn root(secret: u8) -> RootKey {
     RootKey::from_seed(cluster, incarnation, &[secret; 32]).unwrap()
 }
 
-/// A bundle issued at [`NOW_S`], in which nodes 1, 2 and 3 have keys 1, 2 and 3.
+/// Returns a bundle issued at [`NOW_S`], in which nodes 1, 2 and 3 have keys 1, 2 and 3.
 pub(crate) fn first_bundle() -> SignedBundle {
     let terms = FirstTerms {
         issued_at_s: NOW_S,

@@ -12,7 +12,8 @@ use jiff::{Timestamp, ZonedDateTime};
 
 use crate::output::{or_dash, remark};
 
-/// When an epoch was granted and how long ago, or a dash.
+/// Formats when an epoch was granted and how long ago that was. Returns a dash if there is no valid
+/// epoch.
 pub(crate) fn granted(epoch: Option<u64>) -> String {
     let epoch = epoch.and_then(|epoch| Epoch::new(epoch).ok());
     or_dash(&epoch.map(|epoch| moment(epoch_time::ms_of(epoch.get()), epoch_clock::unix_ms())))
@@ -37,7 +38,7 @@ pub(crate) fn seconds(seconds: u64) -> String {
     human(Duration::from_secs(seconds))
 }
 
-/// Parses RFC 3339, also with a space for the `T`, into milliseconds since 1970. A time without an
+/// Parses an RFC 3339 time into milliseconds since 1970. A space may replace the `T`. A time without an
 /// offset is UTC.
 pub(crate) fn parse_ms(text: &str) -> Result<u64, String> {
     let is_dated = jiff::fmt::strtime::BrokenDownTime::parse_prefix("%F", text.trim()).is_ok();

@@ -1,5 +1,5 @@
-//! What `git` and `object` share: finding and verifying the caller's own certificate, and the flags
-//! and answers of writes and barriers.
+//! This module has what `git` and `object` share. It finds and verifies the caller's own certificate,
+//! and defines the flags and answers of writes and barriers.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,7 +42,8 @@ pub(crate) struct WriterArgs {
 pub(crate) struct FencedWriteArgs {
     #[command(flatten)]
     pub(crate) writer: WriterArgs,
-    /// An id for this action, so that repeating it changes nothing, also under a later grant.
+    /// An id for this action. Repeating the action with the same id changes nothing, even under a later
+    /// grant.
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     pub(crate) intent: Option<IntentId>,
     /// Write only if the scope is at this revision; 0 means before its first write. Default: any.
@@ -154,7 +155,7 @@ pub(crate) fn required_scope(scope: Option<Scope>) -> CliResult<Scope> {
 }
 
 impl VerifiedWriter {
-    /// The grant of the surrounding `run`, if there is one and it is for `scope`.
+    /// Returns the grant of the surrounding `run`, if there is such a grant and it is for `scope`.
     pub(crate) async fn of_run(cli: &Globals, scope: &Scope) -> CliResult<Option<Self>> {
         if run_file("EPOCH_CERT_FILE").is_none() {
             return Ok(None);
@@ -165,8 +166,8 @@ impl VerifiedWriter {
         };
         match args.verify(cli).await {
             Ok(writer) => Ok((writer.certificate.scope() == scope).then_some(writer)),
-            // The command reads another scope than the one that `run` holds, so an error with this
-            // grant does not matter.
+            // The command reads a different scope from the one that `run` holds, so an error about the
+            // grant of `run` does not matter.
             Err(_) if std::env::var("EPOCH_SCOPE").is_ok_and(|own| own != scope.as_str()) => {
                 Ok(None)
             }

@@ -1,4 +1,5 @@
-//! [`Api`], the context of one request, and how its handler proposes a command.
+//! Defines [`Api`], the context of one request, and the methods with which a handler proposes a
+//! command.
 
 use std::sync::Arc;
 
@@ -36,7 +37,7 @@ pub struct Api {
 }
 
 impl Api {
-    /// A context without a caller. Each request's context is derived from it.
+    /// Creates a context without a caller. Each request's context is derived from it.
     pub(crate) fn new(node: &Arc<Node>) -> Self {
         Self {
             node: Arc::clone(node),
@@ -58,8 +59,8 @@ impl Api {
 
     /// Reserves memory for a reply of many rows. Await it before building the reply.
     pub async fn reserve_large_reply(&self) -> Result<()> {
-        // Reserve nothing for an unknown caller, who must not use up the quota. The access check denies
-        // that caller later.
+        // Reserve nothing for an unknown caller, so that it cannot use up the quota. The access check
+        // denies that caller later.
         if let Some(connection) = &self.connection
             && let Some(caller) = self.known_caller()
             && !self.large_reply.reserve(connection, caller.as_ref()).await

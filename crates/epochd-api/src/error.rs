@@ -25,8 +25,8 @@ pub struct ApiError {
     pub message: String,
     /// Name-value pairs such as `("epoch", "42")`, in a fixed order.
     details: Vec<(String, String)>,
-    /// Set on a denial by this node's access check: the number of the newest audit record in the
-    /// state that the check used.
+    /// If this node's access check denied the call, this is the number of the newest audit record in
+    /// the state that the check used.
     pub(crate) denied_as_of: Option<u64>,
 }
 
@@ -56,7 +56,7 @@ impl ApiError {
         Self::new(Reason::InvalidArgument, message)
     }
 
-    /// A field of the request is malformed or out of range.
+    /// Builds the error for a request's field that is malformed or out of range.
     pub fn field(field: &str, message: impl Display) -> Self {
         // The name of an unknown field comes from the caller, and may be of any length.
         let field = truncated(field);
@@ -68,8 +68,8 @@ impl ApiError {
         Self::new(Reason::NoLeader, "this node does not lead any more")
     }
 
-    /// The error for a denial that may be outdated. It is `NoLeader`, because every client retries
-    /// that reason and knows that the call had no effect.
+    /// Returns the error for a denial that may be outdated. It is `NoLeader`, because every client
+    /// retries that reason and knows that the call had no effect.
     pub(crate) fn access_changed() -> Self {
         let why = "the permissions changed while this call was checked; send it again";
         Self::verbatim(Reason::NoLeader, why.to_owned())
@@ -83,7 +83,8 @@ impl ApiError {
         Self::new(Reason::Overloaded, "too many long answers wait to be read")
     }
 
-    /// A forwarded request got no reply. It may or may not have reached the leader.
+    /// Returns the error for a forwarded request that got no reply. The request may or may not have
+    /// reached the leader.
     pub(crate) fn no_reply() -> Self {
         Self::new(Reason::NoQuorum, "the leader did not answer")
     }
@@ -201,7 +202,7 @@ impl From<Unready> for ApiError {
 impl From<BackupError> for ApiError {
     fn from(error: BackupError) -> Self {
         // Whatever the cause, another node can send the backup, and `NoLeader` makes the client try
-        // one.
+        // another node.
         Self::new(Reason::NoLeader, error)
     }
 }

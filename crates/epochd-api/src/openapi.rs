@@ -155,7 +155,7 @@ fn with_body(mut operation: Value, request: &str, schemas: &mut Value) -> Value 
     operation
 }
 
-/// The routes without a body that are not in the proto.
+/// Describes the routes that have no request body and are not in the proto.
 fn other_paths() -> Value {
     let public = |name, description, media_type, reply| json!({"get": operation(name, Needs::Nothing, description, media_type, &reply)});
     let mut losses = operation(

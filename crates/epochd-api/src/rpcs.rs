@@ -49,7 +49,8 @@ macro_rules! rpcs {
             rpcs!(@handled $kind $request, $rpc, $handler);
         )*)*
 
-        /// The public gRPC method at this path. Clients call it, and so do followers that forward.
+        /// Returns the public gRPC method at this path. Clients call these methods, and so do followers
+        /// that forward a request.
         pub(crate) fn grpc_method(path: &str) -> Option<GrpcMethod> {
             match path {
                 $($(concat!("/epochd.v1.", stringify!($service), "/", $name) => {
@@ -254,7 +255,8 @@ pub(crate) const LIVE: &str = "/livez";
 pub(crate) const READY: &str = "/readyz";
 pub(crate) const OPENAPI: &str = "/openapi.json";
 
-/// The JSON routes of the client listener: those of the table, and those that are not in the proto.
+/// Returns the JSON routes of the client listener: the routes in the table of RPCs, and the routes that
+/// are not in the proto.
 pub(crate) fn json_routes() -> Router<Api> {
     rpc_json_routes()
         .route(LOSSES.name, get(http::losses))

@@ -88,7 +88,7 @@ pub(crate) fn generate(sources: &Path, out: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The serde attributes of the field `name`. They leave an absent field out, and also accept
+/// Returns the serde attributes of the field `name`. They leave an absent field out, and also accept
 /// protobuf's own JSON: the camel-case name, a quoted number, and `null`.
 fn serde_attributes(name: &str, field: &FieldDescriptorProto) -> Vec<String> {
     let mut attributes = Vec::new();

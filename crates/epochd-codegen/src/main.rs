@@ -20,7 +20,7 @@ const CRATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Writes generated files into the second folder, from the sources in the first.
 type Generate = fn(&Path, &Path) -> Result<()>;
 
-/// Each folder of generated files under `crates/`, and what fills it.
+/// Each folder of generated files under `crates/`, with the function that generates its files.
 const FOLDERS: [(&str, Generate); 2] = [
     ("epoch-proto/src/generated", api::generate),
     ("epochd-machine/src/stored/generated", generate_stored),

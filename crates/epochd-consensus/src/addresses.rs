@@ -40,12 +40,13 @@ impl Consensus {
         while asking.next().await == Some(false) {}
     }
 
-    /// The addresses that this process must listen on. They are fixed by the first call.
+    /// Returns the addresses that this process must listen on. The first call fixes them for the life
+    /// of the process.
     pub fn take_own_addresses(&self) -> Addresses {
         self.peers.directory.lock().take_own()
     }
 
-    /// The addresses that this node or a reachable peer is actually using. `None` for an older
+    /// Returns the addresses that this node or a reachable peer is actually using. `None` for an older
     /// node, which announces none.
     pub fn addresses_in_use(&self, node: NodeId) -> Option<Addresses> {
         let is_current = node == self.identity.me || self.is_reachable(node);
@@ -53,7 +54,8 @@ impl Consensus {
         directory.in_use(node).filter(|_| is_current).cloned()
     }
 
-    /// A member's recorded addresses, if they differ from those that it is using.
+    /// Returns a member's recorded addresses if they differ from the addresses that the member is
+    /// using.
     pub fn unused_record(&self, node: NodeId) -> Option<Addresses> {
         let in_use = self.addresses_in_use(node)?;
         let directory = self.peers.directory.lock();
@@ -66,8 +68,8 @@ impl Consensus {
         self.peers.directory.lock().is_older(peer)
     }
 
-    /// The moves that the leader may record, because each moved node has been reached at its new
-    /// peer address.
+    /// Returns the address changes (moves) that the leader may record. A move qualifies once the moved
+    /// node has been reached at its new peer address.
     pub fn proven_moves(&self) -> BTreeMap<NodeId, Addresses> {
         let me = self.identity.me;
         let is_alone = self.view_now().voters.has_majority(|voter| voter == me);
@@ -100,8 +102,8 @@ impl Consensus {
         }
     }
 
-    /// The peers and addresses to try. For a peer that answers, only the address that it announces
-    /// is tried.
+    /// Returns the peers and addresses to try. If a peer already answers, only the address that it
+    /// announces is tried.
     fn places_to_search(&self) -> Vec<(NodeId, String)> {
         let mut places = Vec::new();
         for (peer, member) in self.other_members() {

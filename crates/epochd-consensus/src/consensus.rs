@@ -77,7 +77,7 @@ impl std::fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// An envelope to another node, without a body.
+    /// Returns an envelope that is addressed to another node and has no body.
     pub fn envelope(&self, to: NodeId) -> Envelope {
         self.identity.envelope(to, Bytes::new())
     }
@@ -195,7 +195,7 @@ mod tests {
     async fn a_crash_between_storing_a_snapshot_and_truncating_the_log_is_repaired() {
         let node = TestNode::start(2).await;
 
-        // A deposed leader's membership change, which reached no other node.
+        // These entries stand for a deposed leader's membership change that reached no other node.
         let mut unconfirmed = heartbeat(Vote::new_committed(1, 1), None);
         unconfirmed.entries = (0..=100).map(|index| blank(1, index)).collect();
         let alone = Membership::new(vec![[9].into()], ());

@@ -1,4 +1,5 @@
-//! What a simulation sees of a node's Raft, to check its invariants and to aim faults.
+//! Lets a simulation inspect a node's Raft state, so that it can check invariants and choose where to
+//! inject faults.
 
 use std::cell::RefCell;
 
@@ -31,7 +32,7 @@ pub struct AppliedEntry {
 }
 
 impl AppliedEntry {
-    /// The entries that were applied on this thread since the last call.
+    /// Returns the entries that were applied on this thread since the last call.
     pub fn take_all() -> Vec<Self> {
         APPLIED.take()
     }

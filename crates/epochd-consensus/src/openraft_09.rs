@@ -1,4 +1,5 @@
-//! What openraft 0.9 lacks. Each file is named for the feature that would replace it.
+//! Implements the features that openraft 0.9 lacks. Each file is named after the openraft feature that
+//! would replace it.
 
 pub(crate) mod commit_notice;
 pub(crate) mod heartbeat_worker;

@@ -1,4 +1,5 @@
-//! Planted bugs, which `epoch_lab::planted` lists. Only test builds have their code.
+//! Provides the means to plant the bugs that `epoch_lab::planted` lists. Only test builds contain the
+//! bugs' code.
 
 #[cfg(feature = "planted-bugs")]
 use epochd_machine::{Batch, Command, EntryId, Leadership, State, commands::EndWait};
@@ -25,7 +26,7 @@ macro_rules! plant {
     };
 }
 
-/// The batch with the state's time in place of its own, once the state has one.
+/// Returns the batch with its own time replaced by the state's time, once the state has a time.
 #[cfg(feature = "planted-bugs")]
 pub(crate) fn without_time(mut batch: Batch, state: &State) -> Batch {
     if state.now_ms() > 0 {
@@ -34,7 +35,7 @@ pub(crate) fn without_time(mut batch: Batch, state: &State) -> Batch {
     batch
 }
 
-/// The state at `index`, with all its waits ended.
+/// Returns the state at `index`, with all its waits ended.
 #[cfg(feature = "planted-bugs")]
 pub(crate) fn without_queues(mut state: State, index: u64) -> State {
     let end = |(session, request_id, _)| {

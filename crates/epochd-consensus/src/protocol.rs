@@ -110,7 +110,7 @@ struct PeerStatus {
     round_trips: Samples,
     /// The peer's flush time. `None` for an older node, which reports none.
     flush: Option<Duration>,
-    /// The flush time of the fastest quorum that the peer could lead without this node.
+    /// The flush time of the fastest quorum that the peer could lead if this node were left out.
     flush_without_me: Option<Duration>,
     slow_disk: bool,
     stuck: bool,
@@ -230,9 +230,8 @@ impl Protocol {
         self.links.record(answer);
     }
 
-    /// Whether to ping `peer` at this tick. Every second ping is skipped while the cluster is idle,
-    /// that is, while both nodes have a leader and the same idle log, and the last ping was
-    /// answered.
+    /// Whether to ping `peer` at this tick. Every other ping is skipped while the cluster is idle, that
+    /// is, while both nodes have a leader and the same idle log, and the last ping was answered.
     pub(crate) fn is_ping_due(&mut self, peer: NodeId) -> bool {
         let is_idle = self.has_leader() && self.disk.flushes.is_idle(self.now.boot);
         let is_settled = |status: &PeerStatus| {

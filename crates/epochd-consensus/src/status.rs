@@ -48,7 +48,8 @@ impl Consensus {
         self.protocol().is_stuck()
     }
 
-    /// The peers to which this node, or a reachable peer, can open no new connection.
+    /// Returns the peers to which `node` cannot open a new connection. `node` may be this node or a
+    /// reachable peer.
     pub fn cannot_connect(&self, node: NodeId) -> Vec<NodeId> {
         let is_reachable = self.is_reachable(node);
         let reports = self.peers.reports.lock();
@@ -59,7 +60,8 @@ impl Consensus {
         }
     }
 
-    /// Stretches a time-out that waits for round trips and flushes, by what they take now.
+    /// Extends a time-out that waits for round trips and flushes. The extension depends on how long
+    /// they currently take.
     pub fn stretch(&self, time_out: Duration) -> Duration {
         self.protocol().stretch(time_out)
     }
@@ -148,7 +150,7 @@ impl Consensus {
         self.peers.reports.lock().keys = keys;
     }
 
-    /// This node's report on its keys, or the one in a peer's last answer.
+    /// Returns a node's report on its keys. For a peer, the report is from its last answer to a ping.
     pub fn key_report(&self, node: NodeId) -> Option<KeyReport> {
         let reports = self.peers.reports.lock();
         if node == self.identity.me {
@@ -191,7 +193,7 @@ impl Consensus {
         follows && is_reachable && !self.is_left_behind(node)
     }
 
-    /// The voters that a peer does not reach, although both follow the leader.
+    /// Returns the voters that `peer` cannot reach, although both they and `peer` follow the leader.
     pub fn cannot_reach(&self, peer: NodeId) -> Vec<NodeId> {
         let mut voters = Vec::from(self.protocol().unreached_by(peer).unwrap_or_default());
         voters.retain(|voter| self.is_caught_up(peer) && self.is_caught_up(*voter));
@@ -240,7 +242,8 @@ impl Consensus {
         self.peers.reports.lock().tls_certificates = in_use;
     }
 
-    /// The TLS certificates of this node's listeners, or those in a peer's last answer.
+    /// Returns the TLS certificates of a node's listeners. For a peer, they are from its last answer to
+    /// a ping.
     pub fn tls_certificates(&self, node: NodeId) -> Vec<TlsValidity> {
         let reports = self.peers.reports.lock();
         match reports.last_answer(node) {

@@ -38,7 +38,7 @@ pub(crate) fn empty_state() -> State {
     State::new(CLUSTER, INCARNATION, 0)
 }
 
-/// An entry of node 1's leadership in `term`.
+/// Returns the log id of an entry that node 1 wrote as leader in `term`.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId::new(term, 1), index)
 }
@@ -50,12 +50,12 @@ pub(crate) fn blank(term: u64, index: u64) -> LogEntry {
     }
 }
 
-/// The detector of a new process that starts with `start` on its disk, and has no `peers.json`.
+/// Returns the detector of a new process that starts with `start` on its disk, and has no `peers.json`.
 pub(crate) fn new_detector(id: NodeId, start: DiskPosition) -> RollbackDetector {
     RollbackDetector::new(id, ProcessId::draw(), start, Remembered::default())
 }
 
-/// The protocol of a voter of three whose new process is past its quiet second.
+/// Returns the protocol of one of three voters. Its process is new, but already past its quiet second.
 pub(crate) fn new_protocol(id: NodeId, start: DiskPosition) -> SharedProtocol {
     let begun = clock::boot() - QUIET;
     let mut protocol = Protocol::new(new_detector(id, start), Timing::default(), begun);
@@ -100,7 +100,8 @@ impl Host for TestHost {
     }
 }
 
-/// Dials in plaintext, with this node id as the user agent in place of a certificate.
+/// A dialer that connects in plaintext. It identifies its node by sending the node id as the user
+/// agent, in place of a certificate.
 #[derive(Debug)]
 pub(crate) struct TestDialer(pub(crate) NodeId);
 
@@ -142,13 +143,13 @@ pub(crate) struct TestNode {
 }
 
 impl TestNode {
-    /// A node on an empty disk, already past its quiet second.
+    /// Starts a node on an empty disk. The node is already past its quiet second.
     pub(crate) async fn start(id: NodeId) -> Self {
         let folder = tempfile::tempdir().unwrap();
         Self::start_in(folder, id).await
     }
 
-    /// The same node again, on a copy of its disk as it is now.
+    /// Starts the same node again, on a copy of its disk as it is now.
     pub(crate) async fn after_a_crash(&self) -> Self {
         let folder = tempfile::tempdir().unwrap();
         copy_folder(self.folder.path(), folder.path());
@@ -185,7 +186,7 @@ impl TestNode {
         }
     }
 
-    /// Nodes 1 and 2, which have verified each other.
+    /// Starts nodes 1 and 2, and lets them verify each other.
     pub(crate) async fn pair() -> (Self, Self) {
         let one = Self::start(1).await;
         let two = Self::start(2).await;

@@ -55,7 +55,8 @@ pub(crate) const COMMIT_TIME_MAX: Duration = ms(4_000);
 /// Once the log has been idle this long, its old flush times are ignored and only probes count,
 /// because the disk may have recovered.
 pub(crate) const FLUSH_COUNTS_FOR: Duration = ms(5_000);
-/// A fast disk is probed at the first tick after this time without a flush, so every 5 s.
+/// A fast disk is probed at the first tick after it has gone this long without a flush. As a result it
+/// is probed every 5 s.
 pub(crate) const PROBE_DISK_AFTER: Duration = ms(4_000);
 /// A flush that has run for this long is shown to operators at once.
 pub(crate) const FLUSH_SHOWN_AFTER: Duration = ms(1_000);
@@ -96,12 +97,12 @@ pub(crate) const PING_INTERVAL: Duration = ms(100);
 /// A log is idle after this time without a write. By then, pings have spread its position.
 pub(crate) const LOG_IDLE_AFTER: Duration = ms(1_000);
 /// An idle cluster skips a ping if the last one was sent less than this long ago, so it skips every
-/// second ping.
+/// other ping.
 pub(crate) const IDLE_PING_AFTER: Duration = ms(150);
 /// A ping that takes longer counts as failed. This is above [`ROUND_TRIP_MAX`], so that the status
 /// can report a peer that is too far away.
 pub(crate) const PING_WITHIN: Duration = ms(900);
-/// A longer gap between two checks of the election timer means that this process was paused.
+/// If the gap between two checks of the election timer is longer than this, this process was paused.
 pub(crate) const PAUSE_MIN: Duration = ms(250);
 /// How long a peer's answer to a ping stays valid.
 pub(crate) const ANSWER_VALID_FOR: Duration = ms(500);
@@ -211,8 +212,8 @@ pub(crate) const CAMPAIGN_WITHIN: Duration = ms(200);
 
 // Replication.
 
-/// A proposal or leadership check that takes longer has an unknown outcome. On a deposed leader
-/// they can hang forever. Slow disks and links extend this time.
+/// If a proposal or a leadership check takes longer than this, its outcome is unknown. On a deposed
+/// leader, either can hang forever. Slow disks and links extend this time.
 pub const OUTCOME_WITHIN: Duration = ms(5_000);
 /// openraft gives up an append or a request for a vote after this time. It is the only timer of
 /// openraft's that is in use.

@@ -42,7 +42,8 @@ pub(crate) fn last_log_id(request: &AppendRequest) -> Option<LogId> {
     last.or(request.prev_log_id)
 }
 
-/// An append without entries: a heartbeat, which also asks whether the peer's log has `last`.
+/// Builds a heartbeat, which is an append without entries. It also asks whether the peer's log has
+/// `last`.
 pub(crate) fn heartbeat(vote: Vote, last: Option<LogId>) -> AppendRequest {
     AppendEntriesRequest {
         vote,

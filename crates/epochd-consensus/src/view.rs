@@ -25,12 +25,12 @@ pub struct ClusterView {
     pub voted: Leadership,
     /// This node's own leadership, won in an election.
     pub leading: Option<Leadership>,
-    /// The leader, while its messages arrive.
+    /// The leader, as long as this node keeps receiving its messages.
     pub leader: Option<NodeId>,
     /// The last applied log index.
     pub applied: u64,
-    /// Voters and learners, with the addresses that they use now. Before the first log entry, the
-    /// nodes of the bootstrap file.
+    /// The voters and learners, with the addresses that they use now. Until the log has its first
+    /// entry, these are the nodes of the bootstrap file.
     pub members: BTreeMap<NodeId, Member>,
     /// The members that vote.
     pub voters: Voters,
@@ -97,7 +97,8 @@ impl Consensus {
         own_leadership(&self.raft.metrics().borrow())
     }
 
-    /// The leader and its addresses, while its messages arrive.
+    /// Returns the leader and its addresses, as long as this node keeps receiving the leader's
+    /// messages.
     pub fn leader(&self) -> Option<(NodeId, Addresses)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();

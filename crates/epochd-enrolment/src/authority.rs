@@ -66,7 +66,7 @@ impl TlsKey {
         self.0.public_key_pem()
     }
 
-    /// A certificate that makes this key a CA's.
+    /// Returns a self-signed CA certificate for this key.
     pub fn as_authority(&self, name: &str) -> Result<String, IssueError> {
         let mut params = params(name, AUTHORITY_DAYS)?;
         // The CA may sign only leaf certificates.
@@ -75,7 +75,7 @@ impl TlsKey {
         Ok(params.self_signed(&self.0)?.pem())
     }
 
-    /// A self-signed server certificate, which no client trusts.
+    /// Returns a self-signed server certificate. No client trusts such a certificate.
     pub fn provisional_certificate(&self) -> Result<String, IssueError> {
         Ok(params(PROVISIONAL_SUBJECT, CERTIFICATE_DAYS)?
             .self_signed(&self.0)?
@@ -103,7 +103,8 @@ impl Authority {
         })
     }
 
-    /// A node's certificate, for both ends of a connection to a peer.
+    /// Issues a node's peer certificate. The node uses it both as client and as server in connections
+    /// to its peers.
     pub fn peer(
         &self,
         cluster_id: ClusterId,

@@ -12,8 +12,8 @@ pub struct BundleTimes {
     /// this time.
     #[arg(long, value_name = "DURATION", value_parser = lifetime, default_value = "30d")]
     pub bundle_lifetime: Duration,
-    /// How long a resource may go without fetching the trust bundle again, and how long a new
-    /// signing key waits before it signs: from 1s to 1d.
+    /// This time has two uses: a resource may go this long without fetching the trust bundle again, and
+    /// a new signing key waits this long before it signs. From 1s to 1d.
     #[arg(long, value_name = "DURATION", value_parser = max_age, default_value = "10m")]
     pub key_max_age: Duration,
 }

@@ -32,7 +32,8 @@ pub enum HostName {
 }
 
 impl HostName {
-    /// The hosts of `addresses`, and the names by which a host reaches itself.
+    /// Returns the names for a server certificate: the hosts in `addresses`, and the names by which a
+    /// host reaches itself.
     pub fn of_server(addresses: &[&str]) -> Result<BTreeSet<Self>, IssueError> {
         let hosts = addresses.iter().map(|address| host_of(address));
         hosts
@@ -136,8 +137,8 @@ impl Certificate {
         pem::encode_config(&pem::Pem::new("CERTIFICATE", &*self.pem.contents), config)
     }
 
-    /// The certificate as PEM, followed by those `intermediates` that lead to one of the `trusted`
-    /// CAs. `None` if no such chain exists.
+    /// Returns the certificate as PEM, followed by those `intermediates` that lead to one of the
+    /// `trusted` CAs. Returns `None` if no such chain exists.
     pub fn chain_to(self, trusted: &str, intermediates: &str) -> Option<String> {
         let mut unused: Vec<_> = Self::parse_all(intermediates).collect();
         let mut chain = self.to_pem();

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::HostName;
 
-/// Where on a node's client port requests are posted.
+/// The URL path to which requests are posted, on a node's client port.
 pub const PATH: &str = "/enrol";
 /// The largest message. A delivery has about 4 KiB, and more with several peer CAs.
 pub const BYTES_MAX: usize = 256 << 10;
@@ -57,7 +57,7 @@ pub struct ListedNode {
     pub others: Option<[String; 2]>,
 }
 
-/// A text is not a valid way to list a node.
+/// The error for a text that is not a valid way to list a node.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "write a node as HOST or HOST:PORT, with spaces between nodes. Or give one node's three \
@@ -124,7 +124,7 @@ pub enum Standing {
     Enrolled(Identity),
 }
 
-/// Which node of which cluster.
+/// Identifies a node and its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The node's cluster.
@@ -177,9 +177,9 @@ pub enum Delivery {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum MemberKind {
-    /// One of the first voters, by its id.
+    /// The node is one of the cluster's first voters, and has this id.
     Founder(NodeId, Founding),
-    /// A later member, by its join token.
+    /// The node joins later, with this join token.
     Joiner(String),
 }
 

@@ -44,7 +44,7 @@ mod tests {
         assert_ne!(token, new_token().unwrap());
         let random = token.strip_prefix(TOKEN_PREFIX).unwrap();
         assert_eq!(URL_SAFE_NO_PAD.decode(random).unwrap().len(), 32);
-        // `printf epochd_abc | sha256sum`, in base64url.
+        // This value is the output of `printf epochd_abc | sha256sum`, converted to base64url.
         let known = "bXTo4ErGH5iE71xQrHQS61Nn0I9KUmyvYIUA8YNayAM";
         assert_eq!(hash_of("epochd_abc"), known);
     }

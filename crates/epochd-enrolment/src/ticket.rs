@@ -52,8 +52,8 @@ pub enum MessageError {
     Randomness(#[from] NoRandomness),
 }
 
-/// A request with a nonce. The nonce makes each request unique, and therefore also the proof of each
-/// answer.
+/// A request with a nonce. The nonce makes each request unique. An answer's proof covers the request,
+/// so each proof is unique too.
 #[derive(Serialize, Deserialize)]
 struct UniqueRequest {
     nonce: String,
@@ -169,7 +169,7 @@ fn decode<const N: usize>(text: &str, prefix: &str) -> Option<[u8; N]> {
     URL_SAFE_NO_PAD.decode(encoded).ok()?.try_into().ok()
 }
 
-/// What an answer's proof covers.
+/// Returns the bytes that an answer's proof covers.
 fn exchange(request: &[u8], answer: &str) -> Vec<u8> {
     [
         digest::digest(&digest::SHA256, request).as_ref(),

@@ -41,10 +41,11 @@ pub struct Head {
     pub witnessed: Vec<String>,
 }
 
-/// A head whose checkpoint a majority has signed.
+/// An archive's head whose checkpoint has been signed by a majority of the nodes.
 #[derive(Debug, Clone)]
 pub struct SignedHead {
-    /// The edge before the first leaf. Only [`check_end`](Self::check_end) proves it.
+    /// The tree's edge before the first leaf. It is not verified until [`check_end`](Self::check_end)
+    /// has succeeded.
     pub start: Edge,
     /// The checkpoint.
     pub note: Note,
@@ -109,7 +110,7 @@ impl Head {
     }
 }
 
-/// The bundle to which `chain` leads from the pin.
+/// Follows `chain` from the pin, and returns the newest bundle.
 fn newest_bundle(pin: &Pin, chain: &[SignedBundle]) -> Result<Bundle, TrustError> {
     let mut trust = Trust::new(pin.clone());
     trust.adopt(chain)?;

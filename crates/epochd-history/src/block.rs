@@ -1,4 +1,5 @@
-//! Runs of leaves, as the state machine makes them and nodes store and exchange them.
+//! A block is a run of consecutive leaves. The state machine makes blocks, and nodes store and exchange
+//! them.
 //!
 //! Invariant: a block carries the edge before its first leaf. Without it, a node that has pruned
 //! the earlier blocks could compute no root or proof, and could not check a block from a peer.
@@ -63,7 +64,7 @@ impl Block {
             .zip(self.encoded_leaves().map_while(Leaf::decode))
     }
 
-    /// The edge of the tree with `size` leaves, which must end within this block.
+    /// Returns the edge of the tree that has `size` leaves. That tree must end within this block.
     #[must_use]
     pub fn edge_at(&self, size: u64) -> Edge {
         let mut edge = self.start.clone();
@@ -107,7 +108,8 @@ impl Block {
         fits
     }
 
-    /// The stored form: the edge's size (eight bytes, big-endian), its hashes, and the leaves.
+    /// Encodes the block for storage: the edge's size (eight bytes, big-endian), the edge's hashes, and
+    /// then the leaves.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.start.size().to_be_bytes().to_vec();
@@ -166,7 +168,7 @@ impl Appender {
         self.edge.push(&self.encoded);
     }
 
-    /// The new edge, and what was added.
+    /// Returns the tree's new edge, and the blocks of leaves that were added.
     #[must_use]
     pub fn finish(self) -> (Edge, Vec<Block>) {
         (self.edge, self.blocks)

@@ -6,9 +6,9 @@ use epoch_core::{ClusterId, Incarnation};
 
 use crate::Hash;
 
-/// The name of an incarnation's log, and of every node's key in its checkpoints. A checkpoint's text
-/// begins with this name, and no JWS does, so the signature of a checkpoint cannot be passed off as the
-/// signature of a certificate.
+/// Returns the name of an incarnation's log. In the log's checkpoints, every node's key has this name
+/// too. A checkpoint's text begins with this name, and no JWS does, so the signature of a checkpoint
+/// cannot be passed off as the signature of a certificate.
 #[must_use]
 pub fn origin(cluster: ClusterId, incarnation: Incarnation) -> String {
     format!("epochd/{cluster}/{incarnation}")

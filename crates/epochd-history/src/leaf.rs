@@ -148,9 +148,9 @@ impl Cause {
     }
 }
 
-/// The time at which an epoch was granted, capped at `granted_by_ms`. The time is read from the epoch
-/// itself. An epoch's time is ahead of the real time only if its scope was granted more than 1,024
-/// times in one millisecond.
+/// Returns the time at which an epoch was granted, capped at `granted_by_ms`. The time is read from the
+/// epoch itself. An epoch's time is ahead of the real time only if its scope was granted more than
+/// 1,024 times in one millisecond.
 #[must_use]
 pub fn start_ms(epoch: u64, granted_by_ms: u64) -> u64 {
     // Subtract 1, because a millisecond's first epoch is its floor plus 1, and its last epoch

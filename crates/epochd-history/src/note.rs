@@ -88,7 +88,8 @@ impl fmt::Display for NoteKey {
 }
 
 impl Checkpoint {
-    /// The note's line for a node's signature, if that is valid.
+    /// Returns the line that a note would have for a node's signature, or `None` if the signature is
+    /// invalid.
     #[must_use]
     pub fn signature_line(&self, key: &VerifyingKey, signature: &[u8]) -> Option<String> {
         NoteKey::of_node(&self.origin, key).line(self, signature)

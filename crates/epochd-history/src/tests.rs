@@ -13,7 +13,7 @@ use crate::*;
 
 type Leaves = Vec<Leaf<'static>>;
 
-/// The `count`th grant of a scope in one millisecond.
+/// Returns a scope's grant number `count` within the millisecond `time_ms`.
 fn grant(scope: &str, time_ms: u64, count: u32) -> LoggedGrant<'static> {
     LoggedGrant {
         scope: scope.to_owned().into(),
@@ -55,7 +55,7 @@ fn ended(time_ms: u64, grant: &LoggedGrant<'static>) -> Leaf<'static> {
     Leaf::Ended(end(time_ms, grant, Cause::Revoked))
 }
 
-/// A valid log in which a scope is granted and ended in turn.
+/// Returns a valid log in which a scope is granted and its grant is ended, again and again.
 fn log(scope: &str, size: usize) -> Leaves {
     let pair = |at| [granted, ended].map(|leaf| leaf(at, &grant(scope, at, 1)));
     let all = [begun(None)].into_iter().chain((1..).flat_map(pair));

@@ -31,7 +31,7 @@ impl Hash {
         Self::of(&[&[0], leaf].concat())
     }
 
-    /// The parent of this node and its left sibling.
+    /// Returns the hash of the parent whose children are `left` and this node.
     fn after(self, left: &Self) -> Self {
         let mut bytes = [1; 65];
         bytes[1..33].copy_from_slice(&left.0);
@@ -90,7 +90,8 @@ impl Edge {
         self.size += 1;
     }
 
-    /// The root of the tree that consists of this edge's last `subtrees` subtrees, followed by `leaf`.
+    /// Returns the root of the tree that consists of this edge's last `subtrees` subtrees, followed by
+    /// `leaf`.
     fn join(&self, subtrees: u32, leaf: Hash) -> Hash {
         let lefts = self.hashes.iter().rev().take(subtrees as usize);
         lefts.fold(leaf, Hash::after)
@@ -122,7 +123,7 @@ pub fn consistency_proof<E>(
     let mut lefts = old.hashes.iter();
     let mut start = 0;
     let mut end = size;
-    // From the root down to the old tree's last subtree. Each step splits the leaves `start..end`,
+    // Walk from the root down to the old tree's last subtree. Each step splits the leaves `start..end`,
     // descends into the part where the old tree ends, and adds the root of the other part.
     while (1..end).contains(&old.size) {
         let middle = start + (1 << (end - start - 1).ilog2());

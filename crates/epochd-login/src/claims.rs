@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use serde_json::Value;
 
-/// A claim by its top-level name, or by a JSON pointer (RFC 6901). A missing claim is null.
+/// Looks up a claim by its top-level name, or by a JSON pointer (RFC 6901). Returns null for a missing
+/// claim.
 pub(crate) fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
     match name.starts_with('/') {
         true => claims.pointer(name).unwrap_or(&Value::Null),
@@ -12,8 +13,8 @@ pub(crate) fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
     }
 }
 
-/// A string, an integer or a boolean as text. Other numbers give `None`, because rounding could
-/// make two of them look equal.
+/// Converts a string, an integer or a boolean to text. Other numbers give `None`, because rounding
+/// could make two of them look equal.
 pub(crate) fn claim_text(value: &Value) -> Option<Cow<'_, str>> {
     let is_exact = value.is_boolean() || value.is_i64() || value.is_u64();
     value
@@ -22,7 +23,7 @@ pub(crate) fn claim_text(value: &Value) -> Option<Cow<'_, str>> {
         .or_else(|| is_exact.then(|| value.to_string().into()))
 }
 
-/// An untrusted value as JSON, cut to a length that suits a message.
+/// Formats an untrusted value as JSON, and cuts it to a length that suits a message.
 pub(crate) fn shown(value: &Value) -> String {
     const BYTES_MAX: usize = 260;
     if value.is_null() {

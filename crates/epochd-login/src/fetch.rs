@@ -87,8 +87,8 @@ impl IssuerDocumentError {
     }
 }
 
-/// `ISSUER=DIR`: the folder with the `token` that an issuer demands for discovery, and its
-/// `ca.crt`.
+/// A setting of the form `ISSUER=DIR`. The folder contains the file `token`, which the issuer demands
+/// for discovery, and the issuer's `ca.crt`.
 ///
 /// This is a setting of the node and not part of a rule, so that no rule can choose which file is sent
 /// as a token, which server receives it, or which CA authenticates that server.
@@ -165,7 +165,8 @@ fn discovery_url(issuer: &str) -> Result<Url, KeyFetchError> {
     url.ok_or(KeyFetchError::IssuerUrl)
 }
 
-/// The address of the key set, from the discovery document that came `from` this issuer.
+/// Returns the address of the key set that the issuer's discovery document names. The document was
+/// fetched from the URL `from`.
 fn key_set_url(document: &[u8], issuer: &str, from: &Url) -> Result<Url, IssuerDocumentError> {
     let document: Value = serde_json::from_slice(&epoch_core::to_utf8(document)?)?;
     let named = &document["issuer"];

@@ -41,8 +41,8 @@ pub enum KeySetError {
     TooMany(#[source] IdentityBoundError),
 }
 
-/// The supported signature keys of a set. Other keys are skipped. The result is sorted, so that an
-/// issuer that reorders its keys causes no write.
+/// Parses a key set, and returns its supported signature keys. Other keys are skipped. The result is
+/// sorted, so that an issuer that reorders its keys causes no write.
 pub fn parse_set(json: &[u8]) -> Result<IssuerKeys, KeySetError> {
     let json = epoch_core::to_utf8(json)?;
     let set: Value =
@@ -104,14 +104,14 @@ fn bytes(field: &Value) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(unpadded).ok()
 }
 
-/// A big-endian number without leading zeros. Some issuers write a sign byte.
+/// Decodes a big-endian number and drops its leading zeros, because some issuers write a sign byte.
 fn number(field: &Value) -> Option<Vec<u8>> {
     let digits = bytes(field)?.into_iter().skip_while(|byte| *byte == 0);
     Some(digits.collect())
 }
 
-/// A curve point, with both coordinates padded to full width. Some issuers drop leading zeros,
-/// although RFC 7518 forbids that.
+/// Decodes a curve point, and pads both coordinates to their full width. Some issuers drop leading
+/// zeros, although RFC 7518 forbids that.
 fn curve_point(jwk: &Value) -> Option<Vec<u8>> {
     let width: usize = match jwk["crv"].as_str()? {
         "P-256" => 32,

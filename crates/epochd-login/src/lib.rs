@@ -1,4 +1,5 @@
-//! Login by bearer token: one that the cluster issued, or a JWT of an outside issuer.
+//! Logs callers in by bearer token. The token is either one that the cluster issued, or a JWT of an
+//! outside issuer.
 //!
 //! | File | Holds |
 //! | --- | --- |

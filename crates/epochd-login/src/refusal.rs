@@ -66,7 +66,7 @@ pub enum LoginRefusal {
 }
 
 impl LoginRefusal {
-    /// The issuer whose newer keys might verify the token, and an id for the missing key.
+    /// Returns the issuer whose newer keys might verify the token, and an id for the missing key.
     pub fn issuer_to_ask(&self) -> Option<(&IdentityText, &String)> {
         match self {
             Self::UnknownKey { issuer, id } | Self::Signature { issuer, id } => Some((issuer, id)),

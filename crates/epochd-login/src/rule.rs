@@ -1,4 +1,4 @@
-//! Which rules are safe to store, and which rule a verified token falls under.
+//! Decides which identity rules are safe to store, and which rule applies to a verified token.
 
 use std::cmp::Reverse;
 
@@ -50,7 +50,7 @@ impl IdentityRuleError {
     }
 }
 
-/// Refuses a rule that would admit strangers, or let a workload choose another's principal.
+/// Refuses a rule that would admit strangers, or let a workload choose another workload's principal.
 pub fn check(rule: &IdentityRule) -> Result<(), IdentityRuleError> {
     let IdentityRule {
         name,

@@ -54,7 +54,8 @@ pub fn check(put: &PutIdentityRule, known: &IdentityView) -> Result<(), ForeignI
     })
 }
 
-/// What identifies a key. Two signers can use the same `kid`.
+/// Returns the key material, which identifies a key. The `kid` would not do, because two signers can
+/// use the same `kid`.
 fn material(key: &IssuerKey) -> (&[u8], &[u8]) {
     (&key.public, &key.exponent)
 }

@@ -1,5 +1,5 @@
-//! A presented JWT with the result of checking it against the identity rules, and the cache of
-//! accepted tokens.
+//! Holds a presented JWT together with the result of checking it against the identity rules. This file
+//! also has the cache of accepted tokens.
 //!
 //! A result is reused only while the rules and keys that produced it are unchanged, and the token's
 //! lifetime is checked at each use. So once a rule or a key is removed, or the token expires, neither

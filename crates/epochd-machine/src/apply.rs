@@ -77,8 +77,8 @@ pub fn apply(
     Ok(Applied { outcomes, events })
 }
 
-/// Removes the rows that replicated time has made obsolete: those of free scopes, tasks, recent
-/// opens and ended records.
+/// Removes the rows that replicated time has made obsolete. These are the rows of free scopes, of
+/// tasks, of recent Open requests and of records that have ended.
 fn forget_old_rows(state: &mut State, most: usize) {
     state.forget_records(most);
     state.forget_old_tasks(most);
@@ -119,7 +119,7 @@ impl Applying<'_> {
             .is_some_and(|wall_ms| self.state.is_poisoned(wall_ms));
     }
 
-    /// The epoch after `last` in a scope. Every new epoch comes from here.
+    /// Returns the epoch that follows `last` in a scope. Every new epoch comes from here.
     pub(crate) fn next_epoch(&self, last: Option<Epoch>) -> Result<Epoch, CommandError> {
         if self.wall_ms.is_none() {
             return Err(CommandError::ClockUntrusted);
@@ -130,7 +130,8 @@ impl Applying<'_> {
         epoch_rule::next(last, self.state.now_ms).ok_or(CommandError::EpochExhausted)
     }
 
-    /// Runs an operator's command if `by` may operate, and audits it either way.
+    /// Runs an operator's command if `by` is allowed to operate the cluster. An audit record is written
+    /// whether or not the command is allowed.
     pub(crate) fn operate(
         &mut self,
         by: &Option<Principal>,

@@ -36,32 +36,32 @@ enum Against {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchArgs {
-    /// What to measure. Default: all shapes, which takes about an hour beside etcd.
+    /// What to measure. Default: all shapes, which takes about an hour if etcd is measured too.
     #[arg(value_name = "SHAPE", value_delimiter = ',', value_parser = shape(), ignore_case = true)]
     shapes: Vec<Shape>,
-    /// Run the same shapes on other systems too, such as etcd,postgres. postgres is a lease table with
-    /// a synchronous standby; the shape job also runs without the standby.
+    /// Run the same shapes on other systems too, such as etcd,postgres. The system `postgres` is a
+    /// lease table with a synchronous standby; the shape `job` also runs without the standby.
     #[arg(long, value_name = "SYSTEM", value_delimiter = ',', ignore_case = true)]
     against: Vec<Against>,
-    /// Run the shape acquire with only this kind of call, for example to profile it. Default: both
+    /// Run the shape `acquire` with only this kind of call, for example to profile it. Default: both
     /// kinds.
     #[arg(long, value_name = "KIND", value_parser = calls())]
     calls: Option<Calls>,
     /// Measure briefly. The defaults then are the main shapes only, and three repetitions.
     #[arg(long)]
     quick: bool,
-    /// Run only what the report's scorecard needs, and all cases of the shape job.
+    /// Run only what the report's scorecard needs, and all cases of the shape `job`.
     #[arg(long, conflicts_with = "quick")]
     scorecard: bool,
     /// Numbers of clients, workers, waiters or watchers, such as 1,64. Default: each shape's own.
     #[arg(long, value_name = "N", value_parser = |text: &str| Counts::parse(text, 1_usize..=4_096))]
     clients: Vec<Counts<usize>>,
-    /// Numbers of held scopes for the shapes restart, memory and growth, such as 100k,1M. Default: each
-    /// shape's own. This flag can also lower the 1,000 scopes of the shape hold.
+    /// Numbers of held scopes for the shapes `restart`, `memory` and `growth`, such as 100k,1M.
+    /// Default: each shape's own. This flag can also lower the 1,000 scopes of the shape `hold`.
     #[arg(long, value_name = "N", value_parser = |text: &str| Counts::parse(text, 0_u64..=100_000_000))]
     held: Vec<Counts<u64>>,
-    /// How long each measurement lasts, after its warm-up; for the shape steady, each of its ten
-    /// periods. Default: each shape's own.
+    /// How long each measurement lasts, after its warm-up. For the shape `steady`, this is the length
+    /// of each of its ten periods. Default: each shape's own.
     #[arg(long, value_parser = duration)]
     duration: Option<Duration>,
     /// How often each measurement is made. The report has the median, the lowest and the highest.
@@ -84,15 +84,15 @@ pub(crate) struct BenchArgs {
     /// The server to start. Default: the epochd beside this program, or on the PATH.
     #[arg(long, value_name = "FILE")]
     epochd: Option<PathBuf>,
-    /// The epochctl that installs the guard for the shape job, such as another version's. Default: this
-    /// program.
+    /// The epochctl that installs the guard for the shape `job`, for example an epochctl of another
+    /// version. Default: this program.
     #[arg(long, value_name = "FILE")]
     epochctl: Option<PathBuf>,
-    /// The Python for the shapes job and hold. It must be able to import epochd and psycopg. Default:
-    /// python3, if it has both.
+    /// The Python for the shapes `job` and `hold`. It must be able to import epochd and psycopg.
+    /// Default: python3, if it has both.
     #[arg(long, value_name = "FILE")]
     python: Option<PathBuf>,
-    /// The Node.js for the shapes job and hold. Default: node, if it is on the PATH.
+    /// The Node.js for the shapes `job` and `hold`. Default: node, if it is on the PATH.
     #[arg(long, value_name = "FILE")]
     node: Option<PathBuf>,
     /// The node_modules folder with the packages epochd and pg. Default: ./node_modules, if it has
@@ -133,7 +133,8 @@ fn delay(text: &str) -> Result<Duration, String> {
     args::require(delay, delay <= DELAY_MAX, "it must be at most 5s")
 }
 
-/// The folder for the nodes' data. The default is not /tmp, which many systems keep in memory.
+/// Returns the folder for the nodes' data. The default is not /tmp, because many systems keep /tmp in
+/// memory.
 fn data_folder(given: Option<PathBuf>) -> CliResult<PathBuf> {
     let temporary = std::env::var_os("TMPDIR").filter(|folder| !folder.is_empty());
     let folder = given.unwrap_or_else(|| temporary.unwrap_or("/var/tmp".into()).into());

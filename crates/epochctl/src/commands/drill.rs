@@ -92,8 +92,8 @@ fn check(cli: &Globals, histories: &[PathBuf], report: Option<PathBuf>) -> CliRe
     results.print(cli)
 }
 
-/// Whether `path` is a non-empty file other than a report, which a new report must not overwrite. For
-/// example, the shell expands `--report *.jsonl` so that the report's path is a recording.
+/// Whether `path` is a non-empty file that is not a report. A new report must not overwrite such a
+/// file. For example, the shell expands `--report *.jsonl` so that the report's path is a recording.
 fn is_other_file(path: &Path) -> bool {
     let mut head = Vec::new();
     let read = |file: File| file.take(BEGINNING.len() as u64).read_to_end(&mut head);

@@ -116,8 +116,8 @@ enum Unverified {
     Invalid(VerifyError),
 }
 
-/// Verifies the token at its time of issue, under every key in any bundle of the verified `chain`.
-/// Returns its signers.
+/// Verifies the token as of its time of issue, and returns its signers. A key is accepted if it is in
+/// any bundle of `chain`, which is already verified.
 fn signers(
     token: &str,
     claims: &Claims,

@@ -33,7 +33,7 @@ pub(crate) enum GitCommand {
         #[command(flatten)]
         push: GitPushArgs,
     },
-    /// Raise the scope's fence without a push: the barrier. Run it before you fetch or clone.
+    /// Raise the scope's fence without a push. This is the barrier: run it before you fetch or clone.
     Advance {
         /// A remote's name or URL. Default: the one that `git push` would use.
         remote: Option<String>,
@@ -125,8 +125,9 @@ async fn advance(cli: &Globals, remote: Option<&str>, args: &BarrierArgs) -> Cli
         Ok(git) => raise(git).await,
         Err(error) => Err(error.into()),
     };
-    // A barrier is raised before the clone, so the current folder may have no repository, or one with
-    // another hash function than the remote's. In those cases, push from a temporary repository.
+    // A barrier is raised before the clone, so the current folder may have no repository, or a
+    // repository whose hash function differs from the remote's. In those cases, push from a temporary
+    // repository.
     for hash in ["sha1", "sha256"] {
         if remote.is_some()
             && let Err(error) = &result

@@ -1,4 +1,4 @@
-//! What a holder does with its grants: `release`, `transfer` and `certify`.
+//! Implements the commands with which a holder acts on its grants: `release`, `transfer` and `certify`.
 
 mod settle;
 

@@ -43,7 +43,7 @@ pub(crate) enum GuardCommand {
     Refusals(RefusalsArgs),
     /// List the transactions that wrote without a certificate, and why; newest first.
     Overrides(OverridesArgs),
-    /// Raise a scope's fence without a write: the barrier.
+    /// Raise a scope's fence without a write. This is called a barrier.
     Advance(AdvanceArgs),
     /// Tell the guard which grants are current, so that no holder has to answer a challenge after a
     /// restore or a failover. Every grant that has ended is refused.

@@ -1,5 +1,5 @@
-//! The text of `epochctl --help`, which groups the commands by reader. clap can only list them in
-//! one column.
+//! Builds the text of `epochctl --help`, which groups the commands by who uses them. clap itself can
+//! only list the commands in one column.
 
 use clap::Command;
 

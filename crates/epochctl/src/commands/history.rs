@@ -161,8 +161,8 @@ impl HistoryQuery {
         let found = search::grants(client, request, limit).await?;
         let from_ms = self.since_ms().unwrap_or(0);
         let now_ms = found.list.now_ms;
-        // Compare with the later of both clocks, so that `--at now` works on a machine whose clock is
-        // ahead.
+        // Compare with the later of the cluster's time and this machine's time, so that `--at now`
+        // works on a machine whose clock is ahead.
         if from_ms > now_ms.max(epoch_clock::unix_ms()) {
             let now = times::local(now_ms);
             let message = format!("that time is in the future: the cluster's time is {now}");
@@ -191,7 +191,7 @@ impl HistoryQuery {
         })
     }
 
-    /// The scope and the time, if the query asks who held one scope at one time.
+    /// Returns the scope and the time if the query asks who held one scope at one time.
     fn instant(&self) -> Option<(&Scope, u64)> {
         let is_unfiltered = self.holder.is_none() && self.epoch.is_none();
         self.scope

@@ -33,7 +33,7 @@ pub(crate) struct RuleArgs {
     /// The tokens' `iss`, exactly.
     #[arg(long, value_name = "URL")]
     issuer: String,
-    /// One of the tokens' `aud`. Choose a name that only this cluster uses.
+    /// A value that the tokens' `aud` claim must contain. Choose a name that only this cluster uses.
     #[arg(long)]
     audience: String,
     /// The tokens' `sub`. A `*` may follow the part that names the owner, as in `repo:acme/*`. The

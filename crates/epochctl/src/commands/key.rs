@@ -19,7 +19,7 @@ pub(crate) enum KeyCommand {
     /// List the nodes' signing keys and their states.
     List,
     /// Make nodes create new signing keys. A new key signs once its bundle has been published for the
-    /// maximum age. The old key verifies until all its certificates have expired.
+    /// bundle's maximum age. The old key verifies until all its certificates have expired.
     Rotate {
         /// Only this node. Default: all.
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]

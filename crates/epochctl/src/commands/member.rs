@@ -28,7 +28,7 @@ pub(crate) enum MemberCommand {
         #[arg(value_name = "CLIENT,PEER,ADMIN", value_parser = addresses)]
         addresses: v1::AddMemberRequest,
     },
-    /// Promote a learner that has caught up to a voter.
+    /// Promote a learner to a voter. The learner must have caught up.
     Promote {
         /// The node's id.
         node: NodeId,

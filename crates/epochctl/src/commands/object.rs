@@ -55,7 +55,7 @@ pub(crate) enum ObjectCommand {
     },
     /// Delete objects, or folders, in one write. The fence stays.
     Delete(ObjectDeleteArgs),
-    /// Raise the scope's fence without a write: the barrier. Run it before you read.
+    /// Raise the scope's fence without a write. This is the barrier: run it before you read.
     Advance {
         #[command(flatten)]
         store: StoreUrl,
@@ -67,7 +67,7 @@ pub(crate) enum ObjectCommand {
     Sweep {
         #[command(flatten)]
         store: StoreUrl,
-        /// Only this scope. Default: all, also under `run`.
+        /// Sweep only this scope. Default: all scopes, even under `run`.
         #[arg(long, allow_hyphen_values = true)]
         scope: Option<Scope>,
         /// How long replaced and deleted objects stay, so that reads in progress can finish. Default:
@@ -93,7 +93,7 @@ pub(crate) enum ObjectCommand {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StoreUrl {
-    /// `s3://BUCKET/PREFIX`, with the AWS_* variables, or `file:///FOLDER`.
+    /// The store's URL: `s3://BUCKET/PREFIX`, which uses the AWS_* variables, or `file:///FOLDER`.
     url: String,
 }
 
@@ -189,7 +189,7 @@ fn count_text(objects: u64) -> String {
     format!("{objects} {noun}")
 }
 
-/// Whether `error` means that the caller can never write to this store. Such a reader cannot overwrite
+/// Whether `error` means that the caller can never write to this store. Such a caller cannot overwrite
 /// anything, so it needs no barrier. A temporary failure, such as a full disk, must stop the read
 /// instead.
 fn bars_all_writes(error: &ObjectError) -> bool {
@@ -333,8 +333,8 @@ async fn is_folder(guard: &ObjectGuard, scope: &Scope, key: &Key) -> bool {
     keys.any(|key| key.as_str().starts_with(&prefix))
 }
 
-/// The file in which to save `key`. If `path` is a folder, the file is named after the key's last part.
-/// A path that ends with a slash counts as a folder, and is created.
+/// Returns the file in which to save `key`. If `path` is a folder, the file is named after the key's
+/// last part. A path that ends with a slash counts as a folder, and is created.
 fn target_file(key: &Key, path: PathBuf) -> CliResult<PathBuf> {
     if !path.is_dir() && !path.as_os_str().as_encoded_bytes().ends_with(b"/") {
         return Ok(path);
@@ -387,7 +387,7 @@ async fn save(download: &mut Download, path: &Path) -> CliResult {
 }
 
 impl From<ObjectError> for CliError {
-    /// An `ObjectError`'s message ends with its next step, so none is added.
+    /// An `ObjectError`'s message already says what to do next, so no advice is added.
     fn from(error: ObjectError) -> Self {
         match (&error, error.reason()) {
             (ObjectError::Invalid(_) | ObjectError::Content(_), _) => Self::usage(error, ""),

@@ -29,7 +29,8 @@ pub(crate) enum PermissionCommand {
         #[arg(long, required = true, value_parser = verb, value_delimiter = ',', value_name = "VERB,…")]
         verbs: Vec<String>,
     },
-    /// Remove a principal's verbs at a prefix. The principal keeps its grants, but its waits end.
+    /// Remove a principal's verbs at a prefix. The principal keeps its grants, but stops waiting for
+    /// scopes.
     Revoke(PermissionTarget),
     /// List the principals with their permissions, tokens and limits.
     List,
@@ -46,7 +47,8 @@ pub(crate) enum PermissionCommand {
 pub(crate) struct PermissionTarget {
     #[command(flatten)]
     of: PrincipalArg,
-    /// Scopes that begin with this text, byte by byte. End it with a slash, or `a` also covers `ab`.
+    /// Scopes that begin with this text, byte by byte. End the text with a slash; otherwise `a` also
+    /// covers `ab`.
     #[arg(long, group = "scopes", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Option<String>,
     /// Every scope: the empty prefix.
@@ -152,8 +154,8 @@ impl PermissionCommand {
     }
 }
 
-/// The error for a removal that found nothing to remove. The command fails in that case, so that a
-/// misspelt name does not look like success.
+/// Returns the error for a removal that found nothing to remove. The command fails in that case, so
+/// that a misspelt name does not look like success.
 fn not_found(message: &str) -> CliError {
     CliError::refused(Reason::NotFound, message)
         .with_next_step("see `epochctl permission list` for what there is")
@@ -166,7 +168,7 @@ pub(crate) fn covered_scopes(permission: &v1::Permission) -> String {
     }
 }
 
-/// One row for each permission, token and set of limits.
+/// Formats a table with one row for each permission, token and set of limits.
 fn principals_table(principals: &[v1::Principal]) -> String {
     if principals.is_empty() {
         return "no permissions: everyone may do everything".to_owned();

@@ -1,4 +1,5 @@
-//! `holder-key make` and `proof`: certificates that are bound to a key of the holder's.
+//! Implements `holder-key make` and `proof`. A holder needs them if its certificates are bound to its
+//! own key.
 
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -15,8 +16,8 @@ use crate::files;
 
 const BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
 const END: &str = "-----END PRIVATE KEY-----";
-/// What precedes the 32 bytes of an Ed25519 private key in PKCS#8 (RFC 8410, section 7). This is
-/// version 1 of the format, because few libraries read version 2, the one that also holds the public
+/// The bytes that precede the 32 bytes of an Ed25519 private key in PKCS#8 (RFC 8410, section 7). This
+/// is version 1 of the format, because few libraries read version 2, the one that also holds the public
 /// key.
 const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,

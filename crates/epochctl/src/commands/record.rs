@@ -32,8 +32,8 @@ pub(crate) enum RecordCommand {
         /// A file whose bytes are the value.
         #[arg(long)]
         file: Option<PathBuf>,
-        /// The record expires after this time, from 1s to 365d, or, if the scope is held then, when
-        /// that grant ends. Default: never.
+        /// How long until the record expires, from 1s to 365d. If the scope is held at that time, the
+        /// record expires when that grant ends. Default: never.
         #[arg(long, value_name = "DURATION", value_parser = positive)]
         ttl: Option<Duration>,
     },
@@ -140,8 +140,8 @@ fn intent(given: Option<IntentId>) -> (String, impl FnOnce(epoch_client::Error) 
     let id = given.map_or_else(call_id, |id| id.to_string());
     let advice = format!("the outcome is unknown; retry with --intent {id}");
     let failed = |error: epoch_client::Error| match error.reason() {
-        // The record no longer remembers the intent id, so a retry could write twice. Do not advise
-        // one.
+        // The record no longer remembers the intent id, so a retry could write twice. Therefore do not
+        // advise a retry.
         Some(Reason::RequestIdTooOld) => error.into(),
         _ => remark_if_unknown(advice)(error),
     };

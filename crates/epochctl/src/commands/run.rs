@@ -39,7 +39,8 @@ impl RunArgs {
         if let Some(warning) = remarks::grace_warning(self.grace, self.ttl) {
             remark(warning);
         }
-        // Catch signals before anything is held, so that no signal kills `run` and orphans the command.
+        // Catch signals before anything is held. Otherwise a signal could kill `run` and orphan the
+        // command.
         let mut signals = CaughtSignals::terminating().map_err(run_failed)?;
         // USR1 and USR2 are discarded until there is a command.
         drop(CaughtSignals::user_defined().map_err(run_failed)?);

@@ -140,9 +140,9 @@ pub(crate) async fn list(
 pub(crate) struct RevokeArgs {
     /// The scope, such as reports/research-note.
     scope: Scope,
-    /// Revoke only if this epoch is current. By default the current epoch is looked up first, so that
-    /// a later grant is never revoked instead. If the scope is only in its lock delay, the revoke ends
-    /// that delay, and any grant made since the look-up.
+    /// Revoke only if this epoch is current. By default the current epoch is looked up first, so that a
+    /// later grant is never revoked instead. If the scope is only in its lock delay, the revoke ends
+    /// that delay; it also ends any grant that was made after the look-up.
     #[arg(long)]
     epoch: Option<Epoch>,
     /// Issue a new epoch without a holder even if the scope is free. That epoch's certificate can raise

@@ -39,7 +39,8 @@ pub(crate) enum StatementMake {
     Clock(StatementArgs),
     /// Let guards accept epochs more than 24 hours ahead.
     MaxFuture {
-        /// How far ahead: up to 366days, in whole seconds. A guard with a wider bound keeps its own.
+        /// How far ahead: up to 366days, in whole seconds. If a guard already has a wider bound, it
+        /// keeps that bound.
         #[arg(long, value_name = "DURATION", value_parser = max_future)]
         ahead: Duration,
         #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Which command lines parse, and which are refused.
+//! This file tests which command lines parse, and which are refused.
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser as _};

@@ -40,8 +40,8 @@ pub(crate) struct VerifyArgs {
     #[arg(long, requires = "pin", conflicts_with = "jwks")]
     #[arg(value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=9))]
     signatures: Option<u8>,
-    /// The cluster that the certificate must be from. Default: the cluster that it names; a note then
-    /// says so.
+    /// The cluster that the certificate must be from. By default, the cluster named in the certificate
+    /// is accepted, and a note says so.
     #[arg(long, value_name = "CLUSTER_ID")]
     cluster: Option<ClusterId>,
     /// The audience that the certificate must name. Default: not checked.
@@ -146,7 +146,7 @@ async fn read_key_set(cli: &Globals, given: &str) -> CliResult<KeySet> {
     })
 }
 
-/// The document in a file or at a URL. `what` names it in errors.
+/// Reads a document from a file, or fetches it from a URL. `what` names the document in errors.
 async fn read_or_fetch(
     cli: &Globals,
     given: &str,
@@ -186,13 +186,15 @@ async fn read_or_fetch(
     Ok(document)
 }
 
-/// A token's claims without any check of its signature. Never base a decision to trust on them.
+/// Returns a token's claims without checking its signature. Never use these claims to decide whether to
+/// trust the token.
 pub(crate) fn unverified_claims(token: &str) -> Option<Value> {
     let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
     serde_json::from_slice(&payload).ok()
 }
 
-/// The cluster that a token names as its issuer. Prints a note that this is only the token's own claim.
+/// Returns the cluster that a token names as its issuer. Prints a note that this is only the token's
+/// own claim.
 fn claimed_cluster(token: &str) -> CliResult<ClusterId> {
     let invalid = |what: &str| CliError::invalid(format!("the certificate {what}"));
     let bytes_max = TextKind::Certificate.bytes_max();

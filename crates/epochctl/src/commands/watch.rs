@@ -19,7 +19,8 @@ pub(crate) struct WatchArgs {
     /// Watch the scopes that begin with this text, byte by byte. '' watches all.
     #[arg(long)]
     prefix: Option<String>,
-    /// Start right after this cursor, from an event or from `list -o json`. Default: now.
+    /// Start right after this cursor. Take the cursor from an event or from `list -o json`. Default:
+    /// now.
     #[arg(long, value_name = "CURSOR")]
     after: Option<Cursor>,
 }
@@ -67,8 +68,8 @@ impl WatchArgs {
     }
 }
 
-/// Adds advice on resuming the watch: after `cursor`, or, if the events were compacted, from a new
-/// listing.
+/// Adds advice on how to resume the watch. The user should resume after `cursor`, or list the scopes
+/// again if the events were compacted.
 fn watch_error(error: Error, prefix: &str, cursor: Option<Cursor>) -> CliError {
     if error.reason() != Some(Reason::WatchCompacted) {
         if let Some(cursor) = cursor {

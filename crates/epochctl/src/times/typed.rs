@@ -1,5 +1,5 @@
-//! Times as people type them, or paste them from a log. If a text omits the day or the year, the latest
-//! matching time in the past is meant.
+//! Parses times as people type them or paste them from a log. If a text omits the day or the year, the
+//! latest matching time in the past is meant.
 
 use std::ops::RangeInclusive;
 
@@ -24,8 +24,8 @@ const DATES: &str = "|%F|%Y/%m/%d|%b %d|%B %d|%d %b|%d %B|%b %d %Y|%B %d %Y|%d %
 /// The log format of nginx and HAProxy, and the basic form of ISO 8601.
 const COMPACT: [&str; 2] = ["%d/%b/%Y:%T", "%Y%m%dT%H%M%S"];
 
-/// The milliseconds since 1970 that a text covers: 03:12 is a whole minute. A text without a zone is
-/// read in the zone of `now`.
+/// Returns the range of milliseconds since 1970 that a text covers. For example, 03:12 covers a whole
+/// minute. A text without a zone is read in the zone of `now`.
 pub(super) fn parse(text: &str, now: &ZonedDateTime) -> Result<RangeInclusive<u64>, String> {
     // Drop the distance in brackets that `moment` prints, so that its output can be pasted.
     let text = epoch_core::trimmed(match text.split_once('(') {
@@ -62,7 +62,8 @@ fn ago(text: &str, now: Timestamp) -> Option<Timestamp> {
         return Some(now);
     }
     let text = text.trim_start_matches("now-").trim_start_matches('-');
-    // Refuse a bare 0, which may mean 1970, and a plus, which means the future.
+    // Refuse a bare 0, because it may mean 1970. Also refuse a plus sign, because it means a time in
+    // the future.
     let text =
         Some(text.trim_end_matches("ago")).filter(|text| *text != "0" && !text.contains('+'))?;
     // `duration::parse` ignores spaces, and would read `1 30m` as 130 minutes.
@@ -250,8 +251,8 @@ fn zone(word: &str, now: &ZonedDateTime) -> Option<TimeZone> {
         .map(TimeZone::fixed)
 }
 
-/// The day that a text names. If the text is ambiguous, such as a date without a year, returns the
-/// latest two days that match.
+/// Returns the day that a text names. If the text is ambiguous, such as a date without a year, returns
+/// the latest two days that match.
 fn days(text: &str, today: Date) -> Option<Vec<Date>> {
     let formats = DATES.split('|');
     let mut formats =

@@ -52,8 +52,8 @@ impl fmt::Display for AccessTarget<'_> {
 /// The caller's principal; `None` while the cluster has no permissions.
 type AdmittedAs = Option<Principal>;
 
-/// The result of an access check: the admitted caller, or the error together with the denied
-/// principal, if it is known.
+/// The result of an access check. On success it has the admitted caller. On failure it has the error,
+/// and the denied principal if that is known.
 type AccessDecision = std::result::Result<AdmittedAs, (Option<Principal>, ApiError)>;
 
 impl Api {
@@ -87,8 +87,8 @@ impl Api {
         check_session_owner(&self.node.state.read(), caller.as_ref(), session)
     }
 
-    /// Checks access for a call that any node answers. A follower may not have applied a new token
-    /// yet, so it retries briefly before it rejects one.
+    /// Checks access for a call that any node answers. A follower may not have applied a new token yet,
+    /// so it retries briefly before it rejects a token.
     pub async fn admit_locally(&self, rpc: Rpc, target: AccessTarget<'_>) -> Result<AdmittedAs> {
         let has_token = self.credential.token_hash().is_some();
         if has_token && self.node.state.read().bundle().is_none() {
@@ -196,8 +196,8 @@ impl Api {
             .is_ok()
     }
 
-    /// Authenticates the caller and checks its permission in `state`. A denial carries the number
-    /// of the state's newest audit record, so that `confirm_denial` can detect that it is outdated.
+    /// Authenticates the caller and checks its permission in `state`. A denial carries the number of
+    /// the state's newest audit record, so that `confirm_denial` can detect an outdated denial.
     fn check_permission(
         &self,
         state: &State,
@@ -221,9 +221,9 @@ impl Api {
         })
     }
 
-    /// Enforces the principal's rate limit. Calls on the caller's own session, which only renew, read
-    /// or give up what the session has, are exempt. Calls that need `operate` or `metrics` are exempt
-    /// too, so that an operator can always lift a limit.
+    /// Enforces the principal's rate limit. Calls on the caller's own session are exempt, because they
+    /// only renew, read or give up what the session has. Calls that need `operate` or `metrics` are
+    /// exempt too, so that an operator can always lift a limit.
     fn check_rate(&self, state: &State, rpc: Rpc, caller: AdmittedAs) -> AccessDecision {
         if let Some(who) = &caller
             && !matches!(
@@ -251,7 +251,8 @@ impl Api {
         error
     }
 
-    /// The principal of a valid credential, even while the cluster has no permissions.
+    /// Returns the principal of the caller's credential if the credential is valid, even while the
+    /// cluster has no permissions.
     pub(crate) fn principal(&self, state: &State) -> Option<Principal> {
         self.authenticate(state).ok().flatten()
     }
@@ -324,7 +325,7 @@ fn denial(who: &Principal, needs: Needs, on: AccessTarget<'_>) -> ApiError {
     }
 }
 
-/// The message of a denial: which permission `who` lacks.
+/// Returns the message of a denial, which says which permission `who` lacks.
 fn missing_permission(who: &Principal, needs: Needs, on: AccessTarget<'_>) -> String {
     let Needs::Verb(verb) = needs else {
         return format!("{who} has no permission that allows this");

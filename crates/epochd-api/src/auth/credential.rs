@@ -81,7 +81,7 @@ impl Credential {
         }
     }
 
-    /// The credential of a request that a follower forwarded.
+    /// Reads the credential of a request that a follower forwarded.
     pub(crate) fn of_peer(headers: &HeaderMap, jwt: JwtLookup<'_>) -> Self {
         if let Some(text) = headers.get(JWT).and_then(|value| value.to_str().ok()) {
             return jwt(text).into();

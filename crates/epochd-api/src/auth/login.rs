@@ -1,5 +1,5 @@
-//! Authentication: maps a credential to its principal. Also the WhoAmI call, which reports the
-//! result.
+//! Authenticates callers by mapping a credential to its principal. This file also has the WhoAmI call,
+//! which reports the result.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -19,7 +19,8 @@ use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
 impl Api {
-    /// The principal of the caller's credential, or why the credential is invalid.
+    /// Returns the principal of the caller's credential, or an error that says why the credential is
+    /// invalid.
     pub(crate) fn authenticate(&self, state: &State) -> Result<Option<Principal>> {
         let invalid = |why: &str| ApiError::new(Reason::Unauthenticated, why);
         match &self.credential {
@@ -91,9 +92,9 @@ impl Api {
         }
     }
 
-    /// On the leader, fetches an issuer's missing key for keepalives of existing sessions. These
-    /// fetches have a shorter cool-down of their own, because the sessions' leases could expire during
-    /// the cool-down that applies to unknown callers.
+    /// On the leader, fetches an issuer's missing key for keepalives of existing sessions. The minimum
+    /// pause between these fetches (their cool-down) is shorter than for unknown callers, because the
+    /// sessions' leases could expire during the cool-down that applies to unknown callers.
     pub(crate) async fn look_for_holders_key(
         &self,
         mut sessions: impl Iterator<Item = &SessionId>,
@@ -154,7 +155,7 @@ impl Api {
     }
 }
 
-/// The error for a refused JWT. It is retryable while the JWT's signing key may still arrive.
+/// Returns the error for a refused JWT. It is retryable while the JWT's signing key may still arrive.
 fn jwt_error(refusal: &LoginRefusal, is_key_awaited: bool) -> ApiError {
     match refusal.issuer_to_ask() {
         // Clients retry `Overloaded`, so no call fails because an issuer has rotated its key.

@@ -17,7 +17,7 @@ pub struct Rpc {
 pub enum Needs {
     /// Anyone may call, even without a credential.
     Nothing,
-    /// A valid credential, with or without permissions.
+    /// The caller needs a valid credential, but needs no permission.
     Credential,
     /// Any permission other than `metrics`.
     AnyPermission,

@@ -16,7 +16,8 @@ use uuid::Uuid;
 
 use crate::error::{ApiError, Result};
 
-/// Limit on one request's audiences as JSON, so that a certificate with them always fits.
+/// The size limit of one request's audiences, encoded as JSON. It ensures that the audiences always fit
+/// into a certificate.
 const AUDIENCES_JSON_BYTES_MAX: usize = 2 << 10;
 const TOKEN_TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
 /// The number of rows in a page if the request gives no limit.

@@ -257,7 +257,7 @@ impl Api {
     }
 }
 
-/// The refusal of a batched acquire that might have to wait.
+/// Returns the refusal of a batched acquire that might have to wait.
 fn may_queue() -> ApiError {
     send_alone("this acquire may have to wait")
 }

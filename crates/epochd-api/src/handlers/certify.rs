@@ -1,5 +1,5 @@
-//! Signing certificates, after the grant is applied. The leader signs. Peers sign if the leader's
-//! key is too new, or if the caller wants several signatures.
+//! Signs a grant's certificate after the grant is applied. Normally the leader signs. Peers sign if the
+//! leader's key is too new, or if the caller wants several signatures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl Api {
     }
 }
 
-/// The certificate of a current grant, signed by `signatures` nodes.
+/// Returns the certificate of a current grant, signed by `signatures` nodes.
 pub(crate) async fn grant(
     node: &Node,
     grant: &IssuedGrant,

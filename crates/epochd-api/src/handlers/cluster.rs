@@ -20,7 +20,8 @@ use crate::fields::{page, parse};
 use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
-/// Chunks of a backup, 256 KiB each, that are read ahead of the connection.
+/// How many chunks of a backup are read before the connection is ready to send them. A chunk has 256
+/// KiB.
 const BACKUP_READ_AHEAD: usize = 4;
 /// How many times the leader polls the voters for a successor before it gives up.
 const SUCCESSOR_ASKS: u32 = 4;

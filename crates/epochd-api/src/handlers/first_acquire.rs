@@ -1,5 +1,5 @@
-//! The acquire that an Open can carry, so that a new session and its first grant need only one
-//! commit.
+//! Handles the acquire that an Open request can carry. With it, a new session and its first grant need
+//! only one commit.
 //!
 //! Invariant: if the reply to the Open has no grant, an ordinary acquire with the same request id
 //! determines the outcome. The reply therefore needs no field for a refusal, and a node that

@@ -141,9 +141,10 @@ impl Api {
         })
     }
 
-    /// Returns the gaps left by rollbacks that ended at or after `reach_ms` and began by the end of
-    /// the query's period. Unlike other gaps, a rollback after the period hides nothing, because
-    /// the restored disks contain the grants that were held before it.
+    /// Returns the gaps that rollbacks have left in the history. A rollback counts if it ended at or
+    /// after `reach_ms`, and began no later than the end of the query's period. Unlike other gaps, a
+    /// rollback after the period hides nothing, because the restored disks contain the grants that were
+    /// held before the rollback.
     fn rollback_gaps(&self, query: &Query, reach_ms: u64) -> impl Iterator<Item = v1::HistoryGap> {
         let mut periods = self.node.lost_periods();
         periods.retain(|lost| lost.until_ms >= reach_ms && lost.since_ms <= *query.period_ms.end());

@@ -170,7 +170,7 @@ fn parse_rule(request: &v1::PutIdentityRuleRequest) -> Result<IdentityRule> {
     Ok(rule)
 }
 
-/// The source of keys that the request names, and the keys that it carries.
+/// Parses the source of keys that the request names, and the keys that it carries.
 fn parse_source(
     request: &v1::PutIdentityRuleRequest,
 ) -> Result<(Option<IssuerSource>, IssuerKeys)> {

@@ -47,8 +47,8 @@ impl Api {
         let notified = Arc::new(Notified::new(subscription));
         let receiver = self.clone();
         let of_receiver = Arc::clone(&notified);
-        // Replies keep the order of the requests. A follower that forwards keepalives relies on that
-        // order.
+        // The replies must keep the order of the requests. A follower that forwards keepalives relies
+        // on that order.
         let replies = in_batches(requests.map(|received| received.map(Keepalive::try_from)))
             .map(move |batch| api.clone().stream_replies(batch, Arc::clone(&notified)))
             .buffered(BATCHES_IN_FLIGHT_MAX)
@@ -270,12 +270,12 @@ fn refusal_of_call(results: &[Result<v1::KeepAliveResponse>]) -> Option<&ApiErro
     (!is_about_session && results.iter().all(is_same)).then_some(first)
 }
 
-/// The error for a keepalive without a result, which would be a bug.
+/// Returns the error for a keepalive that has no result. That can happen only through a bug.
 fn missing_reply() -> Result<v1::KeepAliveResponse> {
     Err(ApiError::new(Reason::Internal, "a keepalive got no reply"))
 }
 
-/// The error that ends a stream whose subscription to notices has ended.
+/// Returns the error that ends a stream whose subscription to notices has ended.
 pub(crate) fn missed_notice() -> ApiError {
     let why = "this node may have missed a loss; begin another stream";
     ApiError::new(Reason::NoLeader, why)
@@ -291,7 +291,7 @@ pub(crate) fn refusal_reply(session: Option<SessionId>, error: ApiError) -> v1::
     }
 }
 
-/// An unsolicited reply that reports a loss.
+/// Builds an unsolicited reply that reports a loss.
 pub(crate) fn notice_reply(notice: Notice) -> v1::KeepAliveResponse {
     match notice {
         Notice::Session(id) => refusal_reply(Some(id), CommandError::SessionExpired.into()),

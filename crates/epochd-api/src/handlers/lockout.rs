@@ -1,4 +1,4 @@
-//! Keeping operators from locking everyone out.
+//! Keeps operators from locking everyone out.
 //!
 //! The state machine refuses to remove the last `operate` permission. That is not enough, because
 //! the principal with that permission must also be able to authenticate. Two credentials count: a
@@ -69,7 +69,7 @@ impl Api {
     }
 }
 
-/// Whether an operator has a token that never expires, after `change`.
+/// Whether some operator will still have a token that never expires once `change` is applied.
 fn has_permanent_token(
     state: &State,
     operator: &Principal,

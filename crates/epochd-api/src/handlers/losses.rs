@@ -38,8 +38,8 @@ struct LossStream {
 }
 
 impl Api {
-    /// Streams one session's losses. Every loss that happens after the first line is reported. A
-    /// line with a reason ends the stream.
+    /// Streams one session's losses. Every loss that happens after the first line is reported. A line
+    /// that has a `reason` field ends the stream.
     pub(crate) async fn losses(
         &self,
         session: &str,

@@ -1,5 +1,5 @@
-//! Loss notices on a keepalive stream: which sessions the stream may subscribe to, and whether its
-//! caller may still receive notices.
+//! Handles loss notices on a keepalive stream. It decides which sessions the stream may subscribe to,
+//! and whether the stream's caller may still receive notices.
 
 use std::sync::OnceLock;
 

@@ -19,8 +19,8 @@ use crate::rpcs;
 use crate::transport::forward::forward_unless_leader;
 
 impl Api {
-    /// Sets a principal's verbs at a prefix. A name that an identity rule builds from claims may
-    /// not get `operate`.
+    /// Sets a principal's verbs at a prefix. If an identity rule builds the principal's name from a
+    /// token's claims, the principal cannot get `operate`.
     pub(crate) async fn grant_permission(
         &self,
         request: v1::GrantPermissionRequest,
@@ -231,8 +231,8 @@ fn principal_message(state: &State, principal: &Principal) -> v1::Principal {
     }
 }
 
-/// The value of the extra field that limits have in the test-only format `Format::DRILL`. With it,
-/// upgrade drills write data that an older node cannot read.
+/// Returns the value of an extra field that a principal's limits have only in the test format
+/// `Format::DRILL`. Upgrade drills use this field to write data that an older node cannot read.
 fn limits_marker(format: Format) -> Option<u32> {
     (format >= Format::DRILL).then_some(format.0.into())
 }

@@ -60,7 +60,7 @@ impl Api {
             .await;
     }
 
-    /// The certificate's epoch, if this node's state does not contain it.
+    /// Returns the certificate's epoch if this node's state does not contain that epoch.
     fn lost_epoch(&self, scope: &Scope, seen: &str) -> Option<Epoch> {
         let verifier = {
             let state = self.node.state.read();

@@ -43,7 +43,7 @@ impl Api {
         }
     }
 
-    /// Refuses a task before format 4.
+    /// Refuses a call that uses a task if the cluster's storage format is below 4.
     pub(super) async fn require_tasks(&self, rpc: Rpc, holder: Option<&Holder>) -> Result<()> {
         let target = holder.map_or(AccessTarget::Nothing, AccessTarget::Holder);
         self.require_format_here(rpc, target, Format::FOURTH, "task", "a task")

@@ -147,7 +147,7 @@ impl Api {
         Ok(v1::PutStatementResponse {})
     }
 
-    /// The public keys of the newest bundle.
+    /// Returns the public keys of the newest bundle.
     pub(crate) fn jwks(&self) -> serde_json::Value {
         let state = self.node.state.read();
         let keys = state.bundle().map(|current| current.bundle().keys());
@@ -155,8 +155,8 @@ impl Api {
         keys.collect::<KeySet>().to_jwks()
     }
 
-    /// How long a cache may keep the public keys: half their maximum age, so that a resource behind
-    /// a cache still gets a new key in time.
+    /// Returns how long a cache may keep the public keys. That is half their maximum age, so that a
+    /// resource behind a cache still gets a new key in time.
     pub(crate) fn key_cache_age_s(&self) -> u64 {
         let state = self.node.state.read();
         state
@@ -190,9 +190,9 @@ enum RootBundleError {
     UnknownKey { kid: KeyId, node: NodeId },
 }
 
-/// Catches an operator's mistakes that the state machine would accept: an old bundle, a bundle dated in
-/// the future (no other bundle could follow it before that date), or a key that no node has (later
-/// bundles would lack that key's signature).
+/// Catches three mistakes of an operator that the state machine would accept. The first is an old
+/// bundle. The second is a bundle dated in the future: no other bundle could follow it before that
+/// date. The third is a key that no node has: later bundles would lack that key's signature.
 fn check_root_bundle(
     state: &State,
     signed: &SignedBundle,

@@ -1,5 +1,5 @@
-//! The Watch RPC: a stream of events from this node's ring buffer of recent events. Any node serves
-//! it, because what a node has applied is committed.
+//! The Watch RPC: a stream of events from this node's ring buffer of recent events. Any node serves the
+//! RPC, because every entry that a node has applied is committed.
 
 use std::pin::Pin;
 use std::time::Duration;

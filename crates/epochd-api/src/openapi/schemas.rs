@@ -58,7 +58,7 @@ pub(super) fn request(proto: &Proto, fields: &[&Field]) -> Value {
     schema
 }
 
-/// An object whose only field is a list with an `item` for each session.
+/// Returns the schema of an object whose only field is a list with an `item` for each session.
 pub(super) fn for_each_session(field: &str, item: &Value) -> Value {
     let list = json!({"type": "array", "items": item, "minItems": 1, "maxItems": SESSIONS_MAX});
     json!({"type": "object", "required": [field], "properties": {field: list}})
@@ -97,7 +97,8 @@ pub(super) fn of_field(proto: &Proto, field: &Field) -> Value {
         Type::Uint32 | Type::Fixed32 => {
             json!({"type": "integer", "format": "int64", "minimum": 0, "maximum": u32::MAX})
         }
-        // Name the format, or some code generators choose 32 bits, which is too small for an epoch.
+        // Name the format `int64`. Otherwise some code generators choose 32 bits, which is too small
+        // for an epoch.
         Type::Uint64 | Type::Fixed64 => json!({"type": "integer", "format": "int64", "minimum": 0}),
         _signed => json!({"type": "integer", "format": "int64"}),
     };
@@ -107,7 +108,7 @@ pub(super) fn of_field(proto: &Proto, field: &Field) -> Value {
     }
 }
 
-/// The schemas that have no message in the proto: durations and errors.
+/// Returns the schemas that have no message in the proto: durations and errors.
 fn beyond_the_proto() -> Value {
     let row = |&reason: &Reason| {
         let status = http_status(reason);

@@ -28,7 +28,7 @@ use crate::error::ApiError;
 use crate::fields::reply::ReplyStream;
 use crate::rpcs;
 
-/// The node stops reading a stream while the calls that wait to begin take this much memory.
+/// The node stops reading a stream while the stream's waiting calls use this much memory or more.
 const WAITING_BYTES_MAX: usize = 512 << 10;
 /// No more answers are added to a reply message once it has this many bytes.
 const ANSWER_BYTES: usize = 64 << 10;
@@ -98,8 +98,8 @@ impl Api {
 struct CallStream {
     api: Arc<Api>,
     requests: Streaming<CallBatch>,
-    /// Set once the node stops reading requests: the result that ends the stream after its last
-    /// answer.
+    /// The result that ends the stream after its last answer. It is set once the node stops reading
+    /// requests.
     end: Option<tonic::Result<()>>,
     /// Calls that have not begun, each with the time at which it was read.
     waiting: VecDeque<(BatchedCall, Instant)>,

@@ -14,8 +14,8 @@ use crate::error::{ApiError, Result};
 /// The size limit of a JSON request. A request fits even with every field at its longest and
 /// escaped.
 const BODY_BYTES_MAX: usize = 64 << 10;
-/// How much of an oversized body is still read: a caller that is cut off while it sends may never
-/// see the refusal.
+/// How much of an oversized body the node reads before it refuses the request. If the node cut the
+/// caller off while it was still sending, the caller might never see the refusal.
 const DRAINED_BYTES_MAX: usize = 4 << 20;
 /// How long a body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);

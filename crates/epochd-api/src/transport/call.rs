@@ -1,4 +1,4 @@
-//! A call as the transport sees it, whichever RPC it is.
+//! Defines the transport's types for a call. They are the same for every RPC.
 
 use std::convert::Infallible;
 

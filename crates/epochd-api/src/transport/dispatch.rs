@@ -1,4 +1,5 @@
-//! The first step of every request, on each listener: who calls, and which handler answers.
+//! This is the first step of every request, on each listener. It finds out who the caller is, and which
+//! handler answers.
 //!
 //! gRPC calls of the public API and of Raft go straight to their service. Routers and middleware
 //! would cost more than most handlers.
@@ -56,7 +57,7 @@ impl ClientService {
         }
     }
 
-    /// Answers a request that came over no connection, for fuzz targets.
+    /// Answers a request that has no connection. Fuzz targets use this.
     pub async fn respond(self, request: Request) -> Response {
         self.respond_to(None, request).await
     }

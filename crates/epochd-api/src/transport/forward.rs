@@ -64,8 +64,8 @@ macro_rules! forward_unless_leader {
 pub(crate) use forward_unless_leader;
 
 impl Api {
-    /// The leader to forward to, or `None` if this node is the serving leader. `wait` is how long
-    /// the request may queue there. Requests that may queue use a separate connection to the
+    /// Returns the leader to forward to, or `None` if this node is the serving leader. `wait` is how
+    /// long the request may queue there. Requests that may queue use a separate connection to the
     /// leader.
     pub(crate) fn remote_leader(&self, wait: Duration) -> Result<Option<RemoteLeader<'_>>> {
         if self.node.serving().is_some() {

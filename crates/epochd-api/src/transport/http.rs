@@ -87,7 +87,8 @@ async fn respond(api: &Api, call: Result<PreparedCall<'_>>) -> Response {
 /// Parses a URL's query. Refuses one that is not UTF-8.
 pub fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T> {
     let invalid = |why: String| ApiError::invalid(format_args!("the query: {why}"));
-    // The parser would replace invalid UTF-8 with U+FFFD, and so merge two distinct names.
+    // Check the encoding here, because the query's parser would replace invalid UTF-8 with U+FFFD, and
+    // so merge two distinct names.
     let decoded = percent_encoding::percent_decode_str(uri.query().unwrap_or_default());
     let text = decoded.decode_utf8();
     text.map_err(|error| invalid(error.to_string()))?;

@@ -35,9 +35,9 @@ const TIMEOUT_HEADER: &str = "epochd-proxy-timeout";
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const TIMEOUTS: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_hours(366 * 24);
-/// How long before the proxy's time-out the head is sent. The margin is small so that HAProxy, which
-/// times out at 50 s, ends the call with a 504 before any head is sent. That is better because gRPC
-/// clients retry a 504, but not a reply that is cut off after its head.
+/// How long before the proxy's time-out the head is sent. HAProxy times out at 50 s. The margin is
+/// small, so that HAProxy ends the call with a 504 before any head is sent. That outcome is preferable,
+/// because gRPC clients retry a 504, but not a reply that is cut off after its head.
 const MARGIN: Duration = Duration::from_secs(5);
 /// Headers that show that a request came through a proxy. By default nginx adds none of them, but a
 /// request through nginx can be recognised by its use of HTTP/1.0.
@@ -64,7 +64,8 @@ impl From<BadTimeout> for ApiError {
     }
 }
 
-/// How long the node may wait before it sends a reply's head: the proxy's time-out less a margin.
+/// Returns how long the node may wait before it sends a reply's headers. That is the proxy's time-out
+/// minus a margin.
 fn silence_max(headers: &HeaderMap) -> Result<Duration, BadTimeout> {
     let timeout = match headers.get(TIMEOUT_HEADER) {
         None => TIMEOUT_DEFAULT,
@@ -79,7 +80,7 @@ fn silence_max(headers: &HeaderMap) -> Result<Duration, BadTimeout> {
     Ok(timeout - MARGIN.min(timeout / 2))
 }
 
-/// When a gRPC call that is still running sends the head of its reply.
+/// Says when a gRPC call that is still running sends the headers (the head) of its reply.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EarlyHead {
     pub(crate) after: Duration,
@@ -105,7 +106,8 @@ impl EarlyHead {
     }
 }
 
-/// A gRPC reply that begins now, and continues with `reply` once that is ready.
+/// Returns a gRPC reply whose headers are sent now, and which continues with `reply` once that is
+/// ready.
 pub(crate) fn early_reply(head: EarlyHead, reply: BoxFuture<'static, Response>) -> Response {
     let filler = head.has_filler.then(|| {
         let mut ticks = tokio::time::interval(head.after);
@@ -160,11 +162,11 @@ impl http_body::Body for LateBody {
     }
 }
 
-/// The proxy in front of a JSON request, if the request shows one.
+/// The proxy through which a JSON request came, if the request shows signs of a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct JsonProxy {
-    /// How long the node may stay silent before the proxy gives up waiting for the response headers,
-    /// less a margin. `None` if there is no proxy.
+    /// The time for which the proxy waits for the response headers, minus a margin. `None` if there is
+    /// no proxy.
     silence_max: Option<Duration>,
 }
 

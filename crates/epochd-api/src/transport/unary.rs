@@ -40,7 +40,7 @@ pub(crate) trait Handled: Unary {
     fn prepare(self, api: &Api, encoding: Encoding) -> PreparedCall<'_>;
 }
 
-/// A parsed request with its handler, which has not begun.
+/// A parsed request together with its handler. The handler has not begun to run.
 pub(crate) struct PreparedCall<'a> {
     pub(crate) rpc: Rpc,
     /// The metric series in which the call is timed.
@@ -51,7 +51,7 @@ pub(crate) struct PreparedCall<'a> {
 /// [`from_protobuf`] for one type of request.
 pub(crate) type FromProtobuf = for<'a> fn(&'a Api, &[u8]) -> tonic::Result<PreparedCall<'a>>;
 
-/// Decodes a request of type `R`, whose caller expects protobuf too.
+/// Decodes a protobuf request of type `R`. Its reply will be encoded as protobuf too.
 pub(crate) fn from_protobuf<'a, R: Handled>(
     api: &'a Api,
     request: &[u8],

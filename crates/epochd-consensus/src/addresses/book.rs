@@ -1,5 +1,5 @@
-//! What a node remembers of the members' addresses: the newest record of each, and the moves that are
-//! not recorded yet. No I/O.
+//! The address book is what a node remembers of the members' addresses. It has each member's newest
+//! record, and the address changes (moves) that are not recorded yet. This module does no I/O.
 //!
 //! Invariant: records and moves carry log indexes, and the later one wins. So an old file, an old log
 //! entry or a peer that lags never moves a node back.
@@ -71,7 +71,7 @@ impl AddressBook {
         Some(&self.moves.get(&node)?.addresses)
     }
 
-    /// Where a node listens after its next start.
+    /// Returns the addresses at which a node will listen after its next start.
     pub(super) fn expected(&self, node: NodeId) -> Option<&Addresses> {
         self.moved(node).or(self.recorded(node))
     }
@@ -123,7 +123,7 @@ impl AddressBook {
         self.moves.retain(|_, pending| pending.after >= index);
     }
 
-    /// A node's addresses, from its record or from the membership `logged`, whichever is later.
+    /// Returns a node's addresses, from its record or from the membership `logged`, whichever is later.
     /// `logged` may be uncommitted.
     pub(super) fn newest<'a>(&'a self, node: NodeId, logged: &'a Roster) -> Option<&'a Addresses> {
         let record = self.records.get(&node)?;

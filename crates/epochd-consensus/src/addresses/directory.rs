@@ -1,4 +1,5 @@
-//! A running node's address book, with what each peer announces and where it has answered. No I/O.
+//! The directory is a running node's address book, plus the addresses that each peer announces and the
+//! address at which it has answered. This module does no I/O.
 //!
 //! Invariant: once a peer has answered at an address, traffic stays there until the peer answers at
 //! another address, or until neither the peer nor the book names that address any more. So a
@@ -43,7 +44,7 @@ pub(crate) struct Directory {
     given: Option<Addresses>,
     /// The addresses of this process, once it has chosen them.
     own: Option<Addresses>,
-    /// Each peer's last news; `None` for an older node.
+    /// The last address news that each peer sent. It is `None` for a node of an older release.
     news: BTreeMap<NodeId, Option<News>>,
     /// The peer address at which each peer has answered.
     reached: BTreeMap<NodeId, String>,
@@ -124,7 +125,7 @@ impl Directory {
         self.own.get_or_insert(expected).clone()
     }
 
-    /// The addresses of a node's last known process.
+    /// Returns the addresses that a node's last known process uses.
     pub(super) fn in_use(&self, node: NodeId) -> Option<&Addresses> {
         if node == self.me {
             return self.own.as_ref();
@@ -132,7 +133,7 @@ impl Directory {
         self.news.get(&node)?.as_ref()?.in_use.as_ref()
     }
 
-    /// The peer addresses at which a peer may be.
+    /// Returns the peer addresses at which `peer` may be listening.
     pub(super) fn candidates(&self, peer: NodeId) -> impl Iterator<Item = &String> {
         let book = &self.book;
         let all = [self.in_use(peer), book.moved(peer), book.recorded(peer)];
@@ -151,7 +152,7 @@ impl Directory {
         self.candidates(peer).find(|address| *address == reached)
     }
 
-    /// A node's addresses in the book, if they have ever changed.
+    /// Returns a node's addresses in the book, if they have ever changed.
     fn changed(&self, node: NodeId) -> Option<&Addresses> {
         let record = self.book.records.get(&node);
         let record = record.filter(|record| record.since > 0);
@@ -159,14 +160,14 @@ impl Directory {
         self.book.moved(node).or(recorded)
     }
 
-    /// The peer address at which to call `peer`. `logged` is its address in this node's log.
+    /// Returns the peer address at which to call `peer`. `logged` is its address in this node's log.
     pub(crate) fn route(&self, peer: NodeId, logged: &str) -> String {
         let changed = || Some(&self.changed(peer)?.peer);
         let known = self.working(peer).or_else(changed);
         known.map_or(logged, String::as_str).to_owned()
     }
 
-    /// A member's most likely current addresses. `logged` are its addresses in this node's log.
+    /// Returns a member's most likely current addresses. `logged` are its addresses in this node's log.
     pub(crate) fn locate(&self, node: NodeId, logged: &Addresses) -> Addresses {
         let likeliest = self.in_use(node).or(self.changed(node)).unwrap_or(logged);
         if node == self.me {
@@ -179,9 +180,9 @@ impl Directory {
         }
     }
 
-    /// The nodes that are using addresses from a move that is not recorded yet, and that have been
-    /// reached at the new peer address. If this node is a majority by itself (`is_alone`), its own move
-    /// counts without anyone having reached it.
+    /// Returns the nodes that are using addresses from a move that is not recorded yet, and that have
+    /// been reached at the new peer address. If this node is a majority by itself (`is_alone`), its own
+    /// move counts without anyone having reached it.
     pub(super) fn proven_moves(&self, is_alone: bool) -> BTreeMap<NodeId, Addresses> {
         let proven = self.book.records.iter().filter_map(|(node, record)| {
             let in_use = self.in_use(*node)?;

@@ -179,7 +179,7 @@ impl StoredAddresses {
         Ok(Self { file, logged })
     }
 
-    /// Where each member is expected, moves included.
+    /// Returns the addresses at which each member is expected, taking pending moves into account.
     pub fn members(&self) -> BTreeMap<NodeId, Addresses> {
         let book = &self.file.contents.book;
         let expected = book.records.keys().filter_map(|node| {
@@ -189,7 +189,8 @@ impl StoredAddresses {
         expected.collect()
     }
 
-    /// Whether the log's last membership lacks `node`: it was removed, or added later.
+    /// Whether the log's last membership lacks `node`. The node was then either removed, or added after
+    /// that membership.
     pub fn is_unlisted(&self, node: NodeId) -> bool {
         !self.logged.nodes.is_empty() && !self.logged.nodes.contains_key(&node)
     }

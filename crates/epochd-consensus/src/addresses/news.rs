@@ -1,4 +1,4 @@
-//! What each ping and its answer say about addresses.
+//! Defines the news about addresses that each ping and its answer carry.
 //!
 //! A node that was down during a change cannot get the log before it listens at its new address. So
 //! it learns that address from the answer to its own ping.

@@ -1,4 +1,4 @@
-//! Announcing a commit without holding up the next entries.
+//! Announces a commit without delaying the next entries.
 //!
 //! After each append, openraft sends an empty append to announce the commit. Until the follower has
 //! answered it, openraft sends that follower nothing else. Under load that would double the calls, and
@@ -20,7 +20,7 @@ use crate::types::{LogId, Vote};
 /// Sends the appends to one follower, and delays those that only announce a commit.
 #[derive(Debug, Default)]
 pub(crate) struct AppendSender {
-    /// The vote and the last log id of the last append that the peer has accepted.
+    /// The vote and the last log id from the most recent append that the peer accepted.
     accepted: Option<(Vote, Option<LogId>)>,
     /// An empty append that only announces a commit, and is being held back. The next append
     /// replaces it.

@@ -1,4 +1,4 @@
-//! Bounds what a new leader sends to find out how far a follower's log matches.
+//! Limits how much data a new leader sends while it finds out how far a follower's log matches.
 //!
 //! openraft bisects the log, and each step sends a fixed number of entries, however large they are.
 //! With large entries, a new leader would resend hundreds of MiB that the follower already has, and

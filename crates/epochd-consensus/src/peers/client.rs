@@ -41,7 +41,8 @@ pub(crate) struct PeerClient {
     link: PeerLink,
     appends: AppendSender,
     probe: LogProbe,
-    /// Why the last snapshot was not sent, so that it is logged once.
+    /// Why the last attempt to send a snapshot failed. It is kept so that the same cause is logged only
+    /// once.
     failing: Option<String>,
 }
 
@@ -118,7 +119,7 @@ impl RaftNetwork<TypeConfig> for PeerClient {
     ) -> RpcResult<AppendResponse> {
         let reported = self.link.protocol().last_log_id_of(self.link.target);
         let checked = self.probe.check(&request, reported);
-        // Report a network error, because openraft continues without a pause after those.
+        // Report a network error, because openraft continues without a pause after that kind of error.
         checked.map_err(|cut| NetworkError::new(&cut))?;
         let answer = self.send_missing(request, reported).await;
         answer.map_err(|error| {

@@ -1,5 +1,6 @@
-//! The `Introduction` that every ping and its answer carry: the handshake of rollback detection,
-//! disk positions, state hashes and readable formats.
+//! Builds and records the `Introduction` that every ping and its answer carry. An introduction has the
+//! handshake for rollback detection, disk positions, state hashes and the formats that the sender can
+//! read.
 //!
 //! Invariant: an introduction is parsed whole before any of it is recorded, and only the handshake
 //! counts until the sender's process is verified. Otherwise a node on a rolled-back or copied disk
@@ -50,7 +51,7 @@ pub(crate) enum IntroductionError {
 }
 
 impl Gossip {
-    /// This process's introduction to `peer`.
+    /// Builds this process's introduction to `peer`.
     pub(crate) fn introduction_for(&self, peer: NodeId) -> Result<Introduction, IntroductionError> {
         let message = self.protocol.now().rollback.next_handshake(peer);
         let (echoed_process, echoed_mark) = message.echoed.unwrap_or((ProcessId(0), 0));

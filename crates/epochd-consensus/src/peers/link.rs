@@ -129,7 +129,8 @@ impl PeerLink {
         Ok((wire::decode(&reply.body)?, ProcessId(reply.process)))
     }
 
-    /// The leadership that `vote` names, if this node may still send under it.
+    /// Returns the leadership that `vote` names. Fails if this node may no longer send under that
+    /// leadership.
     pub(crate) fn check_may_lead(&self, vote: &Vote) -> Result<Leadership, Forbidden> {
         let leadership = leadership(vote.leader_id());
         let may_lead = self.protocol().may_lead(leadership);

@@ -32,7 +32,7 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// slow network for long, and heartbeats get through: at 20 Mbit/s this takes 0.1 s.
 pub const PEER_WINDOW_BYTES: u32 = 256 << 10;
 
-/// A channel that accepts only `node` at the other end, and connects on first use. Fails if the
+/// Returns a channel that connects on first use, and accepts only `node` at the other end. Fails if the
 /// address does not parse.
 pub(crate) fn connect(
     dialer: &dyn Dialer,
@@ -88,7 +88,7 @@ pub(crate) struct PeerChannel {
 
 type Channels = BTreeMap<(NodeId, Traffic), PeerChannel>;
 
-/// The channel to use in place of `own`, if that cannot connect.
+/// Returns the channel to use in place of `own`, if `own` cannot connect.
 fn detour<'a>(all: &'a Channels, node: NodeId, own: &PeerChannel) -> Option<&'a Channel> {
     plant!(StuckLeaderStays => return None);
     // Prefer these two kinds: they have the shortest keepalives, so they detect a broken connection
@@ -111,7 +111,7 @@ pub(crate) struct Route {
     pub(crate) is_detour: bool,
 }
 
-/// Connections to peers, and what their users share.
+/// The connections to the peers, and the state that the users of these connections share.
 #[derive(Debug, Clone)]
 pub(crate) struct Peers {
     pub(crate) identity: NodeIdentity,
@@ -130,8 +130,9 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// The cached channel to a peer, or its detour. Connects on first use. Fails if the address
-    /// does not parse.
+    /// Returns the cached channel to a peer. If that channel cannot connect, returns another kind of
+    /// traffic's channel (a detour). The channel connects on first use. Fails if the address does not
+    /// parse.
     pub(crate) fn route(
         &self,
         node: NodeId,
@@ -164,7 +165,7 @@ impl Peers {
         })
     }
 
-    /// The channels that cannot connect, and whose traffic takes a detour.
+    /// Returns the channels that cannot connect, and whose traffic therefore uses another connection.
     pub(crate) fn failing_channels(&self) -> Vec<(NodeId, Channel)> {
         let channels = self.channels.lock();
         let all = channels.iter().map(|((node, _), own)| (*node, own));

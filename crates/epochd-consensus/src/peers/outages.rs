@@ -20,7 +20,7 @@ const UNREACHABLE: &str =
 const REFUSED: &str =
     "this node and a peer do not accept each other: check the seeds and certificates of both";
 
-/// The words by which this node recognises that a peer refuses it because it was removed.
+/// The text in a peer's refusal that tells this node that it was removed from the cluster.
 pub(crate) const WAS_REMOVED: &str = "was removed from the cluster";
 const REMOVED: &str = "this node was removed from the cluster: stop it, and delete its folder";
 

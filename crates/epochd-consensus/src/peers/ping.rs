@@ -1,5 +1,5 @@
-//! Pings, sent and answered. Every node pings every other one all the time. Pings show who is
-//! reachable and has a leader, compare the clocks, and carry the `gossip`.
+//! Sends and answers pings. Every node pings every other one all the time. Pings show who is reachable
+//! and has a leader, compare the clocks, and carry the `gossip`.
 //!
 //! Invariant: a ping is answered from memory, even in the quiet second, on a lost node, or while the
 //! disk hangs. Peers learn of these states from the answer, and without an answer they could not tell
@@ -155,7 +155,8 @@ impl Consensus {
         self.peers.reports.lock().record_answer(answer);
     }
 
-    /// Answers a ping, also in the quiet second and when this node is lost.
+    /// Answers a ping. A node answers even in its quiet second, and even if it is lost (its disk lacks
+    /// acknowledged data).
     pub(crate) fn answer_ping(
         &self,
         envelope: &Envelope,

@@ -1,4 +1,5 @@
-//! When each follower last accepted entries or a snapshot chunk, and its last error since.
+//! Records when each follower last accepted entries or a snapshot chunk, and the last error in sending
+//! to it since then.
 //!
 //! openraft's matched index does not move during a snapshot transfer. Judged by that alone, a
 //! follower that is catching up would look stalled, and its leader stuck.

@@ -33,7 +33,8 @@ pub(crate) struct KnownReports {
     pub(crate) history_findings: Vec<HistoryFinding>,
     /// The rollbacks of the cluster that this node knows of.
     pub(crate) lost_periods: Vec<LostPeriod>,
-    /// Whether this node is writing a snapshot or the state cache. Its peers postpone theirs.
+    /// Whether this node is writing a snapshot or the state cache. Its peers postpone writing their own
+    /// meanwhile.
     pub(crate) saving: bool,
     /// The followers that this node, as leader, finds stalled.
     pub(crate) stalled: Vec<NodeId>,
@@ -147,7 +148,7 @@ impl KnownReports {
     }
 }
 
-/// The boot time since which a peer's report is still valid.
+/// Returns the earliest boot time at which a peer's report may have arrived and still be valid.
 fn valid_since() -> Duration {
     clock::boot().saturating_sub(ANSWER_VALID_FOR)
 }

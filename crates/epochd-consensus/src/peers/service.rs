@@ -85,7 +85,8 @@ impl Consensus {
 }
 
 impl PeerServer {
-    /// Checks the sender, and that this node may take part in Raft: it is neither lost nor quiet.
+    /// Checks the sender. Also checks that this node may take part in Raft: its disk has lost no data,
+    /// and it is not in its quiet second.
     fn check_may_receive<'a, T>(
         &self,
         request: &Request<T>,
@@ -107,7 +108,7 @@ impl PeerServer {
     }
 
     /// Passes the sender's vote and log to rollback detection, before openraft sees the message.
-    /// Returns the vote as openraft may see it.
+    /// Returns the vote in a form that is safe to pass to openraft.
     fn admit(&self, from: &Envelope, vote: Vote, last: Option<LogId>) -> Result<Vote, Status> {
         let id = *vote.leader_id();
         if id.node_id != from.from {
@@ -293,7 +294,7 @@ impl PeerService for PeerServer {
         let newest = snapshots.newest();
         let Some(stored) = newest.filter(|stored| stored.meta().last_log_id.is_some_and(reaches))
         else {
-            // Request a new snapshot, which may reach that index by the peer's next try.
+            // Request a new snapshot. It may reach that index by the time the peer tries again.
             snapshots.request_new();
             let why = format!("this node has no snapshot that reaches index {at_least}");
             return Err(Status::not_found(why));

@@ -1,5 +1,5 @@
-//! Fetches a peer's snapshot before Raft starts, for a node whose snapshots and state cache all end
-//! before its log begins.
+//! Fetches a peer's snapshot before Raft starts. A node needs this if its own snapshots and its state
+//! cache all end before its log begins.
 //!
 //! Invariant: the fetched snapshot reaches the log's purge point, and the node keeps its own log and
 //! vote. So it still has all that it acknowledged. If it started with an empty folder instead, its

@@ -1,8 +1,8 @@
-//! The snapshot that this node is receiving in chunks.
+//! Holds the snapshot that this node is receiving in chunks.
 //!
-//! Invariant: there is at most one, because each holds a file and a whole state in memory. A
-//! partial snapshot is kept so that its transfer can resume. It is discarded when another transfer
-//! begins, or when the node catches up from the log.
+//! Invariant: there is at most one such snapshot, because each holds a file and a whole state in
+//! memory. A partial snapshot is kept so that its transfer can resume. It is discarded when another
+//! transfer begins, or when the node catches up from the log.
 
 use std::sync::Arc;
 

@@ -108,7 +108,7 @@ impl Consensus {
         let mut metrics = self.raft.metrics();
         let inbox = self.inbox.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
-            // An error means that the node shuts down.
+            // An error means that the node is shutting down.
             drop(metrics.wait_for(|now| now.last_applied >= last).await);
             let mut inbox = inbox.0.lock().await;
             inbox.take_if(|partial| partial.meta.last_log_id == last);

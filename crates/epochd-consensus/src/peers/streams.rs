@@ -1,4 +1,4 @@
-//! Frequent calls to peers, on streams that stay open. A new HTTP/2 stream for each append,
+//! Sends frequent calls to peers on streams that stay open. A new HTTP/2 stream for each append,
 //! heartbeat or ping would cost both nodes more than the message itself.
 //!
 //! Invariant: a call owns its stream until it is answered, and a cancelled call drops it. Replies

@@ -1,5 +1,5 @@
-//! Decides whether a node is *caught up*: a quorum could rely on it without waiting. Readiness, the
-//! status, promotion and leader transfer all use this.
+//! Decides whether a node is *caught up*, which means that a quorum could rely on it without waiting.
+//! Readiness, the status, promotion and leader transfer all use this.
 //!
 //! Lag is measured in time, by rounds as in section 4.2.1 of Ongaro's thesis. A round's target is
 //! the leader's commit index at its start, and a node that gets there quickly is caught up. Counting
@@ -24,8 +24,8 @@ use crate::types::{LeaderId, LogId};
 pub(super) struct CatchUp {
     /// The highest commit index, with the time of the last announcement.
     latest: Option<Commit>,
-    /// Announcements count only from this time on. Earlier ones may have waited in a socket's
-    /// buffer.
+    /// The leader's announcements of its commit index count only from this time on. Earlier
+    /// announcements may have waited in a socket's buffer.
     counts_from: Duration,
     rounds: BTreeMap<NodeId, CatchUpRound>,
 }

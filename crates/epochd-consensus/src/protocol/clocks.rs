@@ -41,12 +41,12 @@ pub struct TimeEstimate {
     /// last agreement. `None` if there was no agreement since the process started or its clock
     /// jumped.
     pub known: Option<Duration>,
-    /// The best guess, also when the time is not known.
+    /// The best guess at the real time. It is available even when the time is not known.
     pub likely: Duration,
 }
 
 impl TimeEstimate {
-    /// [`Self::known`] in milliseconds since 1970: the time to stamp a batch with.
+    /// Returns [`Self::known`] in milliseconds since 1970. A batch is stamped with this time.
     pub fn known_ms(self) -> Option<u64> {
         self.known.map(clock::ms)
     }
@@ -220,7 +220,8 @@ mod tests {
         }
     }
 
-    /// Node 1's estimate 10 s after boot, given its own clock and those of nodes 2, 3, ...
+    /// Returns node 1's estimate of the time 10 s after boot. `own_ms` is its own clock, and `peers_ms`
+    /// has the clocks of nodes 2, 3 and so on.
     fn time(voters: Voters, own_ms: u64, peers_ms: &[u64]) -> TimeEstimate {
         let mut clocks = Clocks::new(1);
         for (peer, wall_ms) in (2..).zip(peers_ms) {

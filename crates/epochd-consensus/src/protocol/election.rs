@@ -1,4 +1,4 @@
-//! When this node campaigns.
+//! Decides when this node campaigns.
 //!
 //! Invariant: a node campaigns only if the latest pings show a quorum that would vote for it. This
 //! replaces Raft's pre-vote. Any other campaign would fail, and its higher term would depose a
@@ -21,11 +21,11 @@ use crate::timing::{
     STATUS_POLL_INTERVAL, TURN,
 };
 
-/// How many of its own turns a node lets pass, so that the voters before it can write the log's
-/// first entry.
+/// How many of its own turns to campaign a node skips, so that the voters whose turns come earlier can
+/// write the log's first entry.
 pub(super) const FIRST_ENTRY_DEFERRED_TURNS: u32 = 3;
 
-/// From when this node's election timer counts, and why.
+/// The moment from which this node's election timer counts, and the event that set it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ElectionTimer {
     /// This process has had no leader yet. The timer counts from the end of its quiet second.
@@ -44,7 +44,8 @@ pub(super) enum ElectionTimer {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Round {
     begun: Duration,
-    /// The last check at which the time-out had not expired. The turns begin no earlier.
+    /// The time of the last check at which the time-out had not expired. The voters' turns to campaign
+    /// do not begin before this time.
     last_running: Duration,
     /// The longest commit time that was seen while the time-out ran.
     commit_time: Duration,
@@ -126,8 +127,8 @@ impl Protocol {
         begun.saturating_add(self.stretch(time_out))
     }
 
-    /// If this process was paused, takes the length of the pause off the time since the leader's last
-    /// message, because no message could be received during the pause.
+    /// If this process was paused, subtracts the length of the pause from the time since the leader's
+    /// last message, because no message could be received during the pause.
     fn deduct_pause(&mut self) {
         let last = self.timer_checked.replace(self.now.boot);
         if let Some(last) = last

@@ -17,8 +17,8 @@ use crate::timing::{
 };
 use crate::types::LogId;
 
-/// The writes of this node's log, which run one after another, and the probes of its disk between
-/// them.
+/// Tracks the writes of this node's log, which run one after another. Also tracks the probes that
+/// measure the disk between the writes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Flushes {
     /// How many writes are queued or running.

@@ -1,4 +1,4 @@
-//! The leader's lease, as a follower keeps it.
+//! Tracks the leader's lease at a follower.
 //!
 //! Invariant: for the length of the lease after a leader's last message, this node votes for no
 //! other candidate, unless that leader resigns. Otherwise one node with a bad link could depose a
@@ -45,8 +45,9 @@ impl Protocol {
         self.leads() || self.leader_message_within(LEADER_LIVE_FOR)
     }
 
-    /// The leader that this node follows, while callers may still be directed to it. `None` on a
-    /// lost node, even though it may have accepted a message before it learned of its loss.
+    /// Returns the leader that this node follows, as long as callers may still be directed to that
+    /// leader. Returns `None` if this node's disk has lost data, even if the node accepted a leader's
+    /// message before it learned of the loss.
     pub(crate) fn named_leader(&self) -> Option<NodeId> {
         let is_lost = self.rollback.own_loss().is_some();
         let is_named = !is_lost && self.leader_message_within(LEADER_NAMED_FOR);

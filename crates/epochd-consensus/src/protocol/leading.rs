@@ -1,4 +1,4 @@
-//! When this node's leadership ends.
+//! Decides when this node's leadership ends.
 //!
 //! Invariant: once no quorum has acknowledged a message sent within [`SILENCE_AFTER`], the
 //! leadership is *silent* for good. The node sends nothing more under it, and counts no late
@@ -70,8 +70,8 @@ impl Protocol {
             return false;
         }
         if !self.has_won(leadership) {
-            // A single voter wins without a vote request, so `on_vote` has not begun its
-            // leadership.
+            // A single voter wins without a vote request, so `on_vote` was not called. Begin the
+            // leadership here instead.
             self.begin_leading(leadership, self.now.boot);
         }
         let begun = match &self.leading {

@@ -1,4 +1,4 @@
-//! Which voters do not reach each other.
+//! Tracks which voters cannot reach each other.
 //!
 //! Replication uses only the leader's links. A broken link between two followers goes unnoticed
 //! until the leader stops, and then they may be unable to elect a new one. So each answer to a ping

@@ -52,8 +52,8 @@ pub(crate) struct Handshake {
     /// A sequence number. By echoing it, the receiver proves that it was alive after this handshake
     /// was made.
     pub(crate) mark: u64,
-    /// The latest mark that the sender has received from the receiver, with the process that issued
-    /// it.
+    /// The latest `mark` (sequence number) that the sender has received from the receiver, together
+    /// with the process that issued that mark.
     pub(crate) echoed: Option<(ProcessId, u64)>,
 }
 
@@ -139,7 +139,7 @@ impl RollbackDetector {
         }
     }
 
-    /// This process's next handshake to `peer`, with a new mark.
+    /// Builds this process's next handshake to `peer`, with a new mark.
     pub(crate) fn next_handshake(&mut self, peer: NodeId) -> Handshake {
         self.last_mark += 1;
         let mark = self.last_mark;
@@ -284,7 +284,8 @@ impl RollbackDetector {
         self.remembered_of_lost(peer).is_some()
     }
 
-    /// What a lost peer had acknowledged; `None` if it is not lost.
+    /// Returns the position that a peer had acknowledged before its disk lost data. Returns `None` if
+    /// the peer is not lost.
     pub(crate) fn remembered_of_lost(&self, peer: NodeId) -> Option<DiskPosition> {
         let record = self
             .remembered
@@ -321,7 +322,7 @@ impl RollbackDetector {
         self.remembered.own_loss.as_deref()
     }
 
-    /// The contents to write to `peers.json`, if they have changed since the last call.
+    /// Returns the contents to write to `peers.json`, if they have changed since the last call.
     pub(crate) fn take_changed(&mut self) -> Option<Remembered> {
         std::mem::take(&mut self.changed).then(|| self.remembered.clone())
     }

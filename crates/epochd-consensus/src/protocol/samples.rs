@@ -1,4 +1,4 @@
-//! A sliding window of measured durations, whose median ignores a single outlier.
+//! Keeps a sliding window of measured durations. The window's median ignores a single outlier.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ impl Samples {
         self.0[1]
     }
 
-    /// The median, or the newest if that is higher.
+    /// Returns the median or the newest sample, whichever is higher.
     pub(super) fn pessimistic(self) -> Duration {
         self.median().max(self.newest().unwrap_or_default())
     }

@@ -19,8 +19,8 @@ use super::Protocol;
 use crate::timing::{DOUBLINGS_MAX, FLUSH_HANGS_AFTER, STUCK_AFTER};
 use crate::types::{self, LogId};
 
-/// The count of failed leaderships is reset once a leadership has lasted for this multiple of the
-/// time-out after which a leader counts as stuck.
+/// A leadership resets the count of failed leaderships once it has lasted this many times the time-out
+/// for a stuck leader.
 const PROVEN_AFTER: u32 = 10;
 
 /// What a stuck leader fails to replicate.
@@ -36,8 +36,8 @@ pub(crate) enum Unreplicated {
 #[derive(Debug, Clone, Copy)]
 struct AwaitedEntry {
     log_id: LogId,
-    /// When the wait for the commit began, or the last time at which slow disks or a voter that was
-    /// catching up explained the delay.
+    /// The time from which the delay counts. It is the start of the wait for the commit, or the last
+    /// time at which the delay was explained by slow disks or by a voter that was catching up.
     since: Duration,
 }
 
@@ -119,8 +119,8 @@ impl Protocol {
             .filter(|_| self.has_possible_successor())
     }
 
-    /// The entry whose commit the leader waits for. The same entry is kept until it is committed.
-    /// The next one is the log's last entry, if that is uncommitted.
+    /// Returns the entry whose commit the leader is waiting for. The same entry is returned until it is
+    /// committed. After that, the log's last entry is chosen if it is uncommitted.
     fn awaited_entry(
         &self,
         raft_committed: Option<LogId>,
@@ -151,8 +151,8 @@ impl Protocol {
         (self.since(failing_since) >= time).then_some(Unreplicated::Renewals)
     }
 
-    /// The last time at which the delay in committing `entry` was explained by slow disks, or by a
-    /// voter that was catching up. Time before that does not count towards being stuck.
+    /// Returns the last time at which the delay in committing `entry` was explained by slow disks, or
+    /// by a voter that was catching up. Time before that does not count towards being stuck.
     fn last_excused(&self, entry: LogId, progress: &BTreeMap<NodeId, Duration>) -> Duration {
         let is_slow = |flush: Duration| flush >= STUCK_AFTER / 2;
         let has_slow_disk = |voter| {

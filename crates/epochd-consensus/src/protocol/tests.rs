@@ -27,7 +27,7 @@ const TERM_1: Leadership = Leadership { term: 1, node: 1 };
 const TERM_2: Leadership = Leadership { term: 2, node: 1 };
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A voter of three whose process has just started.
+/// Returns the protocol of one of three voters. Its process has just started.
 fn started(me: NodeId) -> Protocol {
     let boot = ms(100_000);
     let wall = ms(1_800_000_000_000);
@@ -38,7 +38,7 @@ fn started(me: NodeId) -> Protocol {
     protocol
 }
 
-/// A voter that has run for a while, and has had no message from a peer.
+/// Returns the protocol of a voter that has run for a while, and has received no message from a peer.
 fn voter(me: NodeId) -> Protocol {
     let mut protocol = started(me);
     protocol.wait(QUIET + DEFER_FOR);
@@ -82,7 +82,8 @@ impl Protocol {
         self.disk.flushes.on_done(self.now.boot);
     }
 
-    /// How long it takes until this node campaigns, if all peers answer its pings like this.
+    /// Returns how long it takes until this node campaigns, if all peers answer its pings as `change`
+    /// specifies.
     fn campaigns_after(&mut self, change: impl Fn(&mut PingResponse)) -> Duration {
         let me = self.me;
         let begun = self.now.boot;

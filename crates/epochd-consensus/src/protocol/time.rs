@@ -43,7 +43,8 @@ impl Protocol {
         self.defers_since = self.quiet_until;
     }
 
-    /// Whether this node knows the time and its clock is not off: as leader it could issue epochs.
+    /// Whether this node knows the time and its clock is not off. Only then could it issue epochs as
+    /// leader.
     pub(crate) fn clock_allows_leading(&mut self) -> bool {
         let time = self.time();
         time.known.is_some() && time.agreement != ClockAgreement::Off

@@ -1,4 +1,4 @@
-//! When this node has won an election.
+//! Decides when this node has won an election.
 //!
 //! Invariant: a candidate wins only with a quorum of votes that are all *fresh* at the same moment. A
 //! vote is fresh if its latest request meets two conditions: it was sent within the last
@@ -31,8 +31,8 @@ pub(super) struct OwnCampaign {
 struct GrantedVote {
     /// When the vote first arrived. By then, the voter had stopped acknowledging the old leader.
     first_arrived: Duration,
-    /// When the latest request that the voter granted was sent. The voter's vote was still for this
-    /// node after that time.
+    /// When this node sent the latest request that the voter granted. That answer proves that the voter
+    /// still supported this node after that time.
     last_requested: Duration,
 }
 

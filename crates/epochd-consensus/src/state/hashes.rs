@@ -232,7 +232,8 @@ mod tests {
                 &[(2, 6), (3, 6), (4, 6), (5, 6)],
                 Some(5),
             ),
-            // Learners' hashes do not count, but a learner can be outvoted itself.
+            // Learners' hashes do not count towards a majority. But a majority of the voters can show
+            // that a learner has diverged.
             (voters(3), &[(4, 6), (5, 6), (6, 6)], None),
             (Voters::from([2, 3, 4]), &[(2, 6), (3, 6)], Some(3)),
         ] {

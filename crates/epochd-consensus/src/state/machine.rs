@@ -1,4 +1,5 @@
-//! openraft's state machine, on top of `epochd_machine`: the apply loop, and snapshots of it.
+//! Implements openraft's state machine on top of `epochd_machine`. It applies entries, and takes
+//! snapshots of the state.
 //!
 //! Invariant: an entry is applied only once it is on this node's disk. openraft counts a leader's
 //! own entries as flushed before they are (`storage/log.rs`). Without the wait, a client could get

@@ -75,8 +75,8 @@ impl SharedState {
         std::mem::replace(&mut *replicated, Replicated::new(state, applied)).state
     }
 
-    /// A cheap copy of the state, with the changes since the last call or the last installed
-    /// snapshot.
+    /// Returns a cheap copy of the state, together with the changes since the last call or the last
+    /// installed snapshot.
     pub(crate) fn freeze(&self) -> FrozenState {
         let mut replicated = self.write();
         let now = replicated.applied.index();
@@ -140,8 +140,8 @@ impl StateRead<'_> {
         members.collect()
     }
 
-    /// The known leaderships before `leadership` that have a batch in the log, latest first. Every
-    /// leadership that serves begins with a batch.
+    /// Returns the known leaderships that came before `leadership` and have a batch in the log, latest
+    /// first. Every leadership writes a batch before it serves calls.
     pub fn led_before(&self, leadership: Leadership) -> Vec<Leadership> {
         let recent = self.replicated.recent_leaderships.iter().flatten().copied();
         recent.filter(|earlier| *earlier != leadership).collect()

@@ -27,8 +27,8 @@ use crate::storage::snapshots::{SnapshotStore, meta_of};
 use crate::timing::REST_MAX;
 use crate::{Host, clock};
 
-/// For each stretch of work, the thread rests this many times as long. With two cores and a log that is
-/// flushed constantly, more background work would raise every caller's latency.
+/// After each period of work, the thread rests for this many times the length of that period. With two
+/// cores and a log that is flushed constantly, more background work would raise every caller's latency.
 const REST_RATIO: u32 = 3;
 
 /// A handle to the thread, which owns the state cache.

@@ -19,12 +19,14 @@ pub enum BackupError {
 }
 
 impl Consensus {
-    /// Requests a check of the newest snapshot, and a new one if it is damaged or outdated.
+    /// Requests a check of the newest snapshot. If it is damaged or outdated, a new snapshot is
+    /// written.
     pub fn doubt_snapshot(&self) {
         self.snapshots.request_new();
     }
 
-    /// A snapshot with everything that this node had applied at the call. Writes one if necessary.
+    /// Returns a snapshot with everything that this node had applied at the time of the call. Writes a
+    /// new snapshot if necessary.
     pub async fn backup(&self) -> Result<StoredSnapshot, BackupError> {
         if let Some(why) = self.own_loss() {
             return Err(BackupError::Lost(why));

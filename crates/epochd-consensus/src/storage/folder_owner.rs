@@ -157,8 +157,8 @@ mod tests {
         test_node::bootstrap(node, ClusterId(Uuid::from_u128(cluster)))
     }
 
-    /// Runs the checks of a start. `log_is_new` says whether the log is empty, or has a vote or
-    /// entries.
+    /// Runs the checks of a start. `log_is_new` is true if the log is empty, and false if it has a vote
+    /// or entries.
     fn start(folder: &Path, bootstrap: &Bootstrap, log_is_new: bool) -> Result<(), OwnerError> {
         let check = OwnerCheck::begin(RealFs::shared(), folder, bootstrap)?;
         std::fs::create_dir_all(folder.join("log")).unwrap();
@@ -218,7 +218,7 @@ mod tests {
         assert!(matches!(with_snapshot, Err(OwnerError::LogLost(_))));
         let with_entries = start(folder, &bootstrap, false);
         assert!(matches!(with_entries, Err(OwnerError::Missing(_))));
-        // A first start that crashed after it had created the log.
+        // This case simulates a first start that crashed after it had created the log.
         start(folder, &bootstrap, true).unwrap();
     }
 }

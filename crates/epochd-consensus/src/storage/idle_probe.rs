@@ -12,7 +12,8 @@ use crate::timing::UPKEEP_INTERVAL;
 use crate::{Consensus, clock, drills};
 
 impl Consensus {
-    /// Times a rewrite of the log's sync mark whenever a probe is due. Never returns.
+    /// Whenever a probe is due, rewrites the log's sync mark and measures how long that takes. Never
+    /// returns.
     pub(crate) async fn probe_idle_disk(self, mark: MarkSyncer) {
         let log = &self.peers.log;
         let prober = Worker::start(mark, || ());

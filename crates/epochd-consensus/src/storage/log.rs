@@ -49,8 +49,8 @@ pub(crate) struct LogStore {
     jobs: Arc<Worker<Log>>,
     reader: LogReader,
     was_new: bool,
-    /// The commit index to store, which is passed to the log with the next job. The log writes it only
-    /// along with a flush, so waking the log's thread just for this would gain nothing.
+    /// The commit index that is yet to be stored. It is passed to the log with the next job. The log
+    /// writes it only along with a flush, so waking the log's thread just for this would gain nothing.
     committed: Option<Bytes>,
     /// The leader's own entries that are not on disk yet. Replication reads them from here.
     unflushed: Arc<Mutex<VecDeque<LogEntry>>>,
@@ -337,8 +337,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let failed = |error| failed(ErrorSubject::Vote, ErrorVerb::Read, error);
         let bytes = self.run(|log| Ok(log.vote())).await.map_err(failed)?;
         let vote = decode_stored(bytes, ErrorSubject::Vote)?;
-        // Clear a committed vote for this node, or a restarted leader would resume its leadership
-        // without an election.
+        // If the stored vote is for this node, clear its `committed` flag. Otherwise a restarted leader
+        // would resume its leadership without an election.
         let vote = vote.map(|vote| without_own_leadership(vote, self.me));
         self.status.vote.send_replace(vote);
         Ok(vote)

@@ -1,5 +1,5 @@
-//! What the log has flushed and what is committed, for tasks that must not wait for openraft's
-//! core. The core blocks during each flush, and does not update its metrics meanwhile.
+//! Publishes what the log has flushed and what is committed. It serves tasks that must not wait for
+//! openraft's core. The core blocks during each flush, and does not update its metrics meanwhile.
 //!
 //! Invariant: the commit index that a leader announces is an entry of its own leadership that it
 //! has flushed. openraft's commit index can be ahead of that, because it counts the leader's copy
@@ -45,7 +45,7 @@ impl LogStatus {
     pub(crate) async fn wait_until_flushed(&self, last: Option<LogId>) {
         if self.on_disk().last < last {
             let mut position = self.position.subscribe();
-            // This fails only without a sender, and `self` has one.
+            // The wait fails only if the channel has no sender, and `self` holds a sender.
             drop(position.wait_for(|now| now.last >= last).await);
         }
     }

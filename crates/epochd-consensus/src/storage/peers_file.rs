@@ -83,7 +83,8 @@ impl PeersFile {
     }
 }
 
-/// Why the node of a data folder is lost, if the folder says that it is. Changes nothing.
+/// Returns the reason why a data folder's node is lost, if the folder records such a loss. Changes
+/// nothing.
 ///
 /// # Errors
 /// Fails if `peers.json` cannot be read.

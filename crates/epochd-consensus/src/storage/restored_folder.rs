@@ -61,7 +61,8 @@ pub fn write_restored_folder(
     Ok(())
 }
 
-/// The voters in a backup, with their addresses. During a membership change, the new voters.
+/// Returns the voters in a backup, with their addresses. If the backup was taken during a membership
+/// change, these are the new voters.
 pub fn voters_of(backup: &SnapshotMeta) -> Result<BTreeMap<NodeId, Addresses>, WireError> {
     let applied = applied_of(backup)?;
     let membership = applied.membership.membership();

@@ -76,8 +76,8 @@ impl Retention {
         }
     }
 
-    /// The log growth that triggers a snapshot. By default the size of the state, so that snapshots
-    /// write no more than the log does.
+    /// Returns the log growth that triggers a snapshot. The default is the size of the state, so that
+    /// snapshots write no more bytes than the log does.
     fn growth_bytes(&self) -> u64 {
         let counts = self.consensus.state.read().counts();
         let rows = counts.sessions + counts.rows + counts.spent + counts.waits + counts.admin;

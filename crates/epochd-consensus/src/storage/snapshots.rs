@@ -103,7 +103,8 @@ impl SnapshotStore {
         self.newest()?.applied.last_log_id
     }
 
-    /// The newest snapshot, as the base on which the state cache begins a new chain of changes.
+    /// Returns the newest snapshot in the form of a `Base`, on which the state cache can begin a new
+    /// chain of changes.
     pub(crate) fn base(&self) -> Option<Base> {
         self.stored.newest().map(|file| Base::from(&file.meta))
     }
@@ -141,8 +142,8 @@ impl SnapshotStore {
         self.stored.verify_newest()
     }
 
-    /// Times `write`, a step in storing an incoming snapshot, from now until it has run or is
-    /// dropped.
+    /// Wraps `write`, which is one step in storing an incoming snapshot, so that it is timed. The time
+    /// runs from now until the step has run or is dropped.
     pub(crate) fn timed<T, W: FnOnce() -> T>(&self, write: W) -> impl FnOnce() -> T + use<T, W> {
         let mut running = self.writing_since.lock();
         // If an earlier write is still running, keep its start time. A write that hangs outlives its
@@ -156,9 +157,10 @@ impl SnapshotStore {
         }
     }
 
-    /// How long the running write of an incoming snapshot has taken, if it hangs. The log is idle
-    /// meanwhile, so its flushes would not show the hang. Times too short to count as a hang are not
-    /// reported. They say little about the disk, because the write also spends time building the state.
+    /// If the running write of an incoming snapshot hangs, returns how long it has taken so far. The
+    /// log is idle meanwhile, so its flushes would not show the hang. Times too short to count as a
+    /// hang are not reported. They say little about the disk, because the write also spends time
+    /// building the state.
     pub(crate) fn hangs_for(&self, now: Duration) -> Option<Duration> {
         let since = self.writing_since.lock().upgrade()?;
         Some(now.saturating_sub(*since)).filter(|time| *time >= FLUSH_HANGS_AFTER)

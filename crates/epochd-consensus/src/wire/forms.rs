@@ -97,7 +97,7 @@ impl Wire for EntryPayload<crate::type_config::TypeConfig> {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct MembershipForm {
-    /// One set, or two during a change.
+    /// One set of voters, or two sets during a membership change.
     voters: Vec<BTreeSet<NodeId>>,
     nodes: Vec<(NodeId, AddressesForm)>,
 }

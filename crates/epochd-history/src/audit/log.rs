@@ -17,7 +17,7 @@ pub struct AuditedLog {
     /// How many of the previous log's archived leaves were missing from the restored backup. `None` if
     /// there is no archive of the previous log.
     pub lost: Option<u64>,
-    /// When a restore began a later log, if the archives have one.
+    /// The time at which a restore began a later log, if the archives contain such a log.
     pub replaced_ms: Option<u64>,
     pub(super) rules: Rules,
 }
@@ -41,7 +41,7 @@ impl AuditedLog {
         &self.head.note.checkpoint
     }
 
-    /// Whether the log has leaves from after a later log began.
+    /// Whether this log has leaves that were written after a later log had begun.
     #[must_use]
     pub fn outlived_restore(&self) -> bool {
         let times = self.period_ms.zip(self.replaced_ms);

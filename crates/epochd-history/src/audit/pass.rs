@@ -36,7 +36,7 @@ impl Hindsight {
     }
 }
 
-/// A fork or a broken rule. Unlike damage to a file, it accuses the cluster.
+/// A fork of the log, or a broken rule. Unlike damage to a file, it proves a fault of the cluster.
 struct Violation(ArchiveError);
 
 /// What the archives so far have shown.
@@ -101,8 +101,8 @@ impl Pass {
         Ok(())
     }
 
-    /// Hashes all leaves, and checks the rules from `first_unchecked` on, since archives may overlap.
-    /// Returns the first violation. An error means that the file is unreadable or damaged.
+    /// Hashes all leaves. Checks the rules only from leaf `first_unchecked` on, because archives may
+    /// overlap. Returns the first violation. An error means that the file is unreadable or damaged.
     fn read_leaves(
         &mut self,
         log: &mut AuditedLog,

@@ -59,7 +59,8 @@ impl Rivals {
                 origin: log.end().origin.clone(),
                 replaced_ms,
                 last_ms: log.period_ms.map_or(0, |(_, last_ms)| last_ms),
-                // A cluster that ran on after the restore may still be renewing its leases.
+                // If the old cluster kept running after the restore, it may still be renewing its
+                // leases.
                 assumed_end_ms: match log.outlived_restore() {
                     true => u64::MAX,
                     false => replaced_ms,

@@ -66,7 +66,7 @@ impl Rules {
                 self.held.insert(grant.scope.to_string(), hash(grant));
                 (grant, issued)
             }
-            // A revoke issues an epoch that nobody holds. This end is its only leaf.
+            // A revoke issues an epoch that nobody holds. This `Ended` leaf is that epoch's only leaf.
             Leaf::Ended(end) if end.cause == Cause::Revoked && end.grant.holder.is_empty() => {
                 (&end.grant, self.issue(number, &end.grant, inherited))
             }

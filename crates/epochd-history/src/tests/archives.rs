@@ -1,4 +1,4 @@
-//! One archive: its lines and signatures.
+//! This file tests how the lines and signatures of a single archive are checked.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,4 @@
-//! Leaves, blocks and queries.
+//! This file tests leaves, blocks and queries.
 
 use super::*;
 

@@ -1,8 +1,8 @@
-//! Holders on both sides of a restore.
+//! This file tests how the audit compares holders in the logs from before and after a restore.
 
 use super::*;
 
-/// Grants as their scope, start and end.
+/// A list of grants. Each is given as its scope, its start and its end.
 type Tenures<'a> = &'a [(&'a str, u64, Option<u64>)];
 
 const RESTORED_MS: u64 = 10;

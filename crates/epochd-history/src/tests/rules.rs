@@ -1,9 +1,11 @@
-//! Logs that a majority has signed, and that may still break a promise.
+//! This file tests the audit of logs that a majority has signed, but that may still break one of the
+//! cluster's rules.
 
 use super::*;
 use crate::audit::rules::{Inherited, Rules};
 
-/// Checks that the audit of `leaves` fails, both as one archive and wherever that is cut into two.
+/// Checks that the audit of `leaves` fails. It must fail if the leaves form one archive, and also if
+/// they are split into two archives at any point.
 #[track_caller]
 fn breaks(leaves: &[Leaf<'static>], why: &str) {
     let log = [&[begun(None)], leaves].concat();

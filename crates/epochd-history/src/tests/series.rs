@@ -1,4 +1,4 @@
-//! Archives against earlier ones.
+//! This file tests how archives are checked against earlier archives.
 
 use epoch_core::TextKind;
 

@@ -1,4 +1,5 @@
-//! The tree against the recursive definitions of RFC 6962. A long system test compares it with Go's.
+//! This file tests the tree against the recursive definitions of RFC 6962. A long system test compares
+//! the tree with Go's implementation.
 
 use super::*;
 

@@ -10,7 +10,7 @@ const ENDS_PER_ENTRY: usize = if cfg!(test) { 2 } else { 1_024 };
 /// When a session ends, this many of its grants and waits may always be ended, even if the entry's
 /// allowance is used up. So a small session never waits behind a large one.
 pub(crate) const ENDS_PER_SESSION: usize = if cfg!(test) { 1 } else { 4 };
-/// Removing this many spent request ids takes as long as ending one grant or wait.
+/// Removing this many spent request ids counts as the same amount of work as ending one grant or wait.
 const SPENT_IDS_PER_END: usize = 8;
 
 /// How much work the entry that is being applied may still do.

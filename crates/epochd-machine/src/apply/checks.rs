@@ -22,7 +22,7 @@ pub enum RequestStatus {
 }
 
 impl State {
-    /// What the request id of an acquire is already bound to.
+    /// Returns what the request id of an acquire is already bound to, such as a grant or a wait.
     ///
     /// # Errors
     /// Fails if the session has ended, or if the id was used for another request, is too old, or is
@@ -71,8 +71,9 @@ impl State {
         }
     }
 
-    /// The grant that `session` holds in `scope` at `epoch`. A scope that the session neither holds
-    /// nor may acquire is treated as never granted, so that the error reveals nothing.
+    /// Returns the grant that `session` holds in `scope` at `epoch`. If the session does not hold the
+    /// scope and may not acquire it, the scope is treated as never granted, so that the error reveals
+    /// nothing.
     ///
     /// # Errors
     /// Fails if the session has ended, or if the grant has ended, belongs to another session, or
@@ -98,8 +99,8 @@ impl State {
         }
     }
 
-    /// The error for an `epoch` that does not belong to the scope's current grant. `row` is the scope's
-    /// row, if it has one.
+    /// Returns the error for an `epoch` that does not belong to the scope's current grant. `row` is the
+    /// scope's row, if it has one.
     pub(crate) fn why_not_current(&self, row: Option<&ScopeRow>, epoch: Epoch) -> CommandError {
         match row.map(|row| row.epoch) {
             last if self.is_above(last, epoch) => CommandError::EpochUnknown { epoch },
@@ -109,7 +110,7 @@ impl State {
         }
     }
 
-    /// Whether an epoch is above all that this state can have issued in a scope.
+    /// Whether `epoch` is higher than every epoch that this state can have issued in `scope`.
     #[must_use]
     pub fn is_unknown(&self, scope: &Scope, epoch: Epoch) -> bool {
         self.is_above(self.last_epoch(scope), epoch)
@@ -131,7 +132,7 @@ impl State {
         ensure(allowed, CommandError::PermissionDenied)
     }
 
-    /// Checks that a session could be granted the scope with this row without waiting.
+    /// Checks that a session could be granted the scope without waiting, given the scope's row.
     pub(crate) fn check_available(
         &self,
         scope: &Scope,
@@ -153,7 +154,8 @@ impl State {
         ensure(row.is_available(), CommandError::LockDelayed { epoch })
     }
 
-    /// Checks that there is room for another session, which adds `more` to its principal's count.
+    /// Checks that there is room for another session. Opening that session would raise its principal's
+    /// count of sessions by `more`.
     pub(crate) fn check_session_quota(
         &self,
         principal: Option<&Principal>,

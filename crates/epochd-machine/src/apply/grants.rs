@@ -217,9 +217,9 @@ impl Applying<'_> {
         Some(wait)
     }
 
-    /// Cancels the waits that permissions no longer allow: those of one principal, or of all. It
-    /// checks only as many waits as the entry's allowance covers. Any other forbidden waits are
-    /// never granted, and end when their calls do.
+    /// Cancels the waits that permissions no longer allow: those of one principal, or of all. It checks
+    /// only as many waits as the entry's allowance covers. Forbidden waits beyond that number stay
+    /// queued but are never granted. They end when their calls end.
     pub(crate) fn end_forbidden_waits(&mut self, of: Option<&Principal>) {
         let state = &*self.state;
         if of.is_some_and(|principal| state.usage(principal).waits == 0) {

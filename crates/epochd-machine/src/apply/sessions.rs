@@ -11,7 +11,7 @@ use epochd_history::Cause;
 use crate::{Applying, CommandError, Ending, GrantEventKind, SessionKey, StateEvent, WaitEnd};
 
 impl Applying<'_> {
-    /// Ends a session. Returns how many grants it had, if it was live.
+    /// Ends a session. If the session was live, returns how many grants it had.
     pub(crate) fn end_session(&mut self, session: SessionKey, ending: Ending) -> Option<usize> {
         let row = self.state.rows.sessions.get(&session);
         let row = row.filter(|row| row.ending.is_none())?;

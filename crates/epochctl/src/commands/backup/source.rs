@@ -53,7 +53,8 @@ pub(super) fn behind(index: u64, acknowledged: u64) -> CliError {
     CliError::unavailable(message, "nothing was saved: try again, or another node")
 }
 
-/// A client of the endpoint that has applied the most. Finding it needs no quorum.
+/// Returns a client of the endpoint that has applied the most log entries. Finding that endpoint needs
+/// no quorum.
 pub(super) async fn most_advanced_node(cli: &Globals) -> CliResult<Client> {
     let mut asking = JoinSet::new();
     for endpoint in cli.endpoints() {

@@ -1,4 +1,4 @@
-//! Whether a node without a leader was removed from its cluster.
+//! Finds out whether a node that has no leader was removed from its cluster.
 //!
 //! The leader stops replicating to a node that it removes, so that node still counts the others as its
 //! peers, and reports them as down. Only those peers know of the removal.
@@ -94,8 +94,8 @@ impl Removal {
     }
 }
 
-/// Whether `view`, a peer's status, proves that the node which reported the status `of` was removed.
-/// The peer must be the leader, because a follower may not know a new member yet. The cluster ids are
+/// Whether the peer's status `view` proves that a node was removed. `of` is that node's own status. The
+/// peer must be the leader, because a follower may not know a new member yet. The cluster ids are
 /// compared because the peer's address may belong to another cluster by now.
 fn shows_removal(view: &v1::StatusResponse, of: &v1::StatusResponse) -> bool {
     (&view.cluster_id, &view.incarnation) == (&of.cluster_id, &of.incarnation)

@@ -1,4 +1,4 @@
-//! `status`: whether the cluster is healthy, and what to do, on one screen.
+//! `status` shows on one screen whether the cluster is healthy, and what to do if it is not.
 
 use std::collections::BTreeMap;
 

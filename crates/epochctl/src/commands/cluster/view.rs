@@ -1,4 +1,4 @@
-//! Which node's view of the cluster a command uses.
+//! Chooses the node whose view of the cluster a command uses.
 
 use std::time::Duration;
 
@@ -45,7 +45,8 @@ pub(super) async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
     Ok(status)
 }
 
-/// The view of an endpoint that follows the same leader as `older`, and reports `tolerated_failures`.
+/// Returns the status of an endpoint that reports `tolerated_failures` and follows the same leader as
+/// the node that sent `older`.
 pub(super) async fn newer_view(
     cli: &Globals,
     older: &v1::StatusResponse,

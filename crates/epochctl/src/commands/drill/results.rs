@@ -1,4 +1,4 @@
-//! The results of some drills: as a table or JSON, and as the report's file.
+//! Presents the results of drills: prints them as a table or as JSON, and writes the report's file.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -58,7 +58,7 @@ struct RunningArgs {
     /// Drill the cluster at --endpoints. Needs --accept-disruption and --pin.
     #[arg(long)]
     cluster: bool,
-    /// Agree that the cluster gets load, changes its leader, and pauses grants for moments.
+    /// Agree that the drills put load on the cluster, change its leader, and briefly pause grants.
     #[arg(long)]
     accept_disruption: bool,
     /// The cluster and its root key, as `key pin` prints them. Certificates must verify under it.
@@ -86,8 +86,8 @@ impl RunningArgs {
             || self.holder.is_some()
     }
 
-    /// The error for a command line that lacks required flags. It names all of them, each with its
-    /// purpose.
+    /// Returns the error for a command line that lacks required flags. The error names each missing
+    /// flag and its purpose.
     fn incomplete(&self) -> CliError {
         let required = [
             (

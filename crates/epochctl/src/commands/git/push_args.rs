@@ -42,7 +42,8 @@ impl clap::FromArgMatches for GitPushArgs {
     }
 }
 
-/// The arguments for a git option and for its `--no-` form. If both are given, the later one counts.
+/// Returns the arguments for a git option and for its `--no-` form. If both are given, the later one
+/// counts.
 fn both_forms(known: KnownOption) -> [Arg; 2] {
     let [option, negation] = known.names().map(|name| {
         Arg::new(name.clone())

@@ -45,8 +45,8 @@ impl DatabaseArgs {
         Self { database, schema }
     }
 
-    /// The SQLite file, if `--database` names an existing file. Any other value may be a mistyped URL
-    /// with a password, so no message may quote it.
+    /// Returns the path of the SQLite file if `--database` names an existing file. Any other value may
+    /// be a mistyped URL with a password, so no message may quote it.
     pub(super) fn file(&self) -> Option<&Path> {
         Some(Path::new(epoch_core::trimmed(&self.database))).filter(|path| path.is_file())
     }
@@ -157,8 +157,8 @@ impl GuardConnection {
         PostgresGuard::new(self.schema.clone())
     }
 
-    /// Begins a transaction. It is READ COMMITTED whatever the default, so that a statement that has
-    /// waited for a lock sees the commits that it waited for.
+    /// Begins a transaction. Its isolation level is READ COMMITTED, whatever the database's default is,
+    /// so that a statement that has waited for a lock sees the commits that it waited for.
     pub(super) async fn begin(&mut self) -> CliResult {
         if self.is_standby {
             let next_step = "connect to the primary, or name all hosts in --database";

@@ -18,7 +18,8 @@ pub(crate) struct ForgetArgs {
     /// The prefix of the one-time scopes, such as jobs/. If several prefixes match, the longest counts.
     prefix: String,
     /// How long a scope must be unused before the guard forgets it, such as 30d. Give at least the
-    /// intents' lifetime, and more than the delay of your job queue's latest retry.
+    /// lifetime of intents. The time must also exceed the longest delay after which your job queue may
+    /// retry a job.
     #[arg(long, group = "rule", value_name = "DURATION", value_parser = duration::parse)]
     after: Option<Duration>,
     /// Stop forgetting these scopes. Late writes to those already forgotten are still refused.

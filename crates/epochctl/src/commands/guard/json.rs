@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-/// The members of a JSON array; none for any other value.
+/// Returns the members of a JSON array. For any other JSON value, the iterator is empty.
 pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }

@@ -12,7 +12,7 @@ use crate::exit::CliResult;
 use crate::output::pairs;
 use crate::paging::PagingArgs;
 
-/// Appended to the prefix, this text gives the name of a scope that nobody holds. Revoking that scope
+/// The prefix followed by this text is the name of a scope that nobody holds. Revoking that scope
 /// yields a current epoch and an audit record.
 const MARKER: &str = "epochd-reseed";
 

@@ -1,4 +1,5 @@
-//! `guard install`, `forget` and `status` for a SQLite file: a guard's, or a gateway's ledger.
+//! Implements `guard install`, `forget` and `status` for a SQLite file, which holds a guard or a
+//! gateway's ledger.
 
 use std::path::Path;
 use std::process::ExitCode;

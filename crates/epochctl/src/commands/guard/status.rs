@@ -112,8 +112,8 @@ fn status_text(status: &Value) -> String {
     aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
 }
 
-/// Formats an age in whole days if possible, as it was probably given. `times::human` would split 90
-/// days into months and hours.
+/// Formats an age in whole days if possible, because the user probably gave it in days. `times::human`
+/// would split 90 days into months and hours.
 pub(super) fn age_text(ms: u64) -> String {
     match ms % DAY_MS {
         0 => format!("{}d", ms / DAY_MS),
@@ -121,7 +121,8 @@ pub(super) fn age_text(ms: u64) -> String {
     }
 }
 
-/// The status rows of one prefix, which has a rule for forgetting, a floor or both.
+/// Returns the status rows of one prefix. The prefix has a rule for forgetting scopes, a floor, or
+/// both.
 pub(super) fn forgetting_rows(entry: &Value) -> Vec<(&'static str, String)> {
     let prefix = cell(&entry["prefix"]);
     let mut rows = Vec::new();

@@ -1,6 +1,6 @@
-//! The part of an upgrade that must lock tables that writers are using. Each lock is taken in a
-//! separate transaction, with a short time-out, so writers pause only briefly and never deadlock.
-//! `guard status` lists any work that is left undone.
+//! Performs the part of an upgrade that must lock tables while writers are using them. Each lock is
+//! taken in a separate transaction, with a short time-out, so writers pause only briefly and never
+//! deadlock. `guard status` lists any work that is left undone.
 
 use std::time::Duration;
 

@@ -45,8 +45,8 @@ pub(super) struct RecordedRefusal {
     intent: Option<String>,
 }
 
-/// Converts the records of the PostgreSQL guard or the SQLite guard, whose types differ, and puts the
-/// oldest first.
+/// Converts the records of the PostgreSQL guard or of the SQLite guard, and orders them oldest first.
+/// The two guards' records have different types.
 macro_rules! recorded {
     ($records:expr, $source:expr) => {
         $records

@@ -115,8 +115,8 @@ async fn merged(
                 false => truncated = true,
             }
         }
-        // Each page may come from a different node. So keep the latest of the nodes' start times of the
-        // history, and the gaps of all nodes.
+        // Each page may come from a different node, and the nodes' histories may begin at different
+        // times. So keep the latest beginning, and the gaps of all nodes.
         page.since_ms = page.since_ms.max(list.since_ms);
         list.gaps.retain(|gap| !page.gaps.contains(gap));
         page.gaps.extend(list.gaps);
@@ -138,7 +138,8 @@ fn during(scope: &str, since_ms: u64, until_ms: u64) -> ListHistoryRequest {
     }
 }
 
-/// The last grant that began at or before `at_ms`, not counting the holderless epochs of revokes.
+/// Returns the last grant that began at or before `at_ms`. The epochs that revokes issue have no
+/// holder, and do not count.
 pub(super) async fn previous(
     client: &Client,
     scope: &Scope,
@@ -153,8 +154,9 @@ pub(super) async fn previous(
     Ok(last.filter(|grant| found.has_successors_of(grant)).cloned())
 }
 
-/// The first grant with a holder after `grant`. Nodes list the latest grants first, and millions may
-/// follow `grant`, so this does a binary search for the end time of the period to query.
+/// Returns the first grant after `grant` that has a holder. Nodes list the latest grants first, and
+/// millions may follow `grant`. So this function narrows the queried period by a binary search for its
+/// end time.
 pub(crate) async fn next(
     client: &Client,
     grant: &HistoryGrant,

@@ -1,4 +1,4 @@
-//! Grants and refusals as one table, oldest first.
+//! Formats grants and refusals as one table, oldest first.
 
 use epoch_proto::v1::HistoryGrant;
 
@@ -90,7 +90,7 @@ fn beginning(grant: &HistoryGrant) -> String {
     joined(parts.iter().flatten(), ", ")
 }
 
-/// How long an ended grant lasted, and what its cause means.
+/// Describes how long an ended grant lasted, and why it ended.
 pub(crate) fn ending(grant: &HistoryGrant) -> String {
     let by = grant.revoked_by.as_ref();
     let by = by

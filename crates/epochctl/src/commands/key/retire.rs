@@ -156,7 +156,7 @@ async fn warn_of_nodes_without_keys(client: &Client, retired: &[&str]) -> CliRes
     Ok(())
 }
 
-/// The node of a retired key, if it has no other key that signs or will sign.
+/// Returns the node that owns the retired key, if that node has no other key that signs or will sign.
 fn left_without_key(keys: &[v1::NodeSigningKey], retired: &str) -> Option<u64> {
     let node = keys.iter().find(|key| key.kid == retired)?.node;
     // A key that only verifies does not count: its private half is erased.

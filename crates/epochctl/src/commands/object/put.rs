@@ -17,15 +17,16 @@ use crate::writer::FencedWriteArgs;
 pub(crate) struct ObjectPutArgs {
     #[command(flatten)]
     store: StoreUrl,
-    /// The object's name within the scope. With a final slash, the folder for the files. With --recursive,
-    /// the keys' prefix, or "" for none.
+    /// The object's name within the scope. If KEY ends with a slash, it names the folder for the files.
+    /// With --recursive, it is the keys' prefix, or "" for none.
     #[arg(value_name = "KEY")]
     name: String,
     /// The file with the content, or `-` for stdin. If KEY ends with a slash, give any number of files.
     /// With --recursive, give files or one folder.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Store a folder's files as KEY/PATH, or the given files as KEY/NAME: all of them, or none.
+    /// Store a folder's files as KEY/PATH, or the given files as KEY/NAME. Either all files are stored,
+    /// or none.
     #[arg(short, long)]
     recursive: bool,
     /// Store the targets of symbolic links within the folder. Without this, a link is refused.

@@ -25,7 +25,8 @@ const REPEAT: &str = "run the command again";
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("scopes").required(true)))]
 pub(crate) struct RecordClearArgs {
-    /// Scopes that begin with this text, byte by byte. End it with a slash, or `a` also covers `ab`.
+    /// Scopes that begin with this text, byte by byte. End the text with a slash; otherwise `a` also
+    /// covers `ab`.
     #[arg(long, group = "scopes", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Option<String>,
     /// Every scope.
@@ -75,7 +76,7 @@ impl RecordClearArgs {
         })
     }
 
-    /// The scope and revision of each record to delete.
+    /// Returns the scope and the revision of each record to delete.
     async fn select(&self, client: &Client) -> CliResult<Vec<(Scope, u64)>> {
         let ago = |age| epoch_clock::unix_ms().saturating_sub(duration::ceil_ms(age));
         let newest_ms = self.older_than.map_or(u64::MAX, ago);

@@ -66,7 +66,7 @@ pub(super) fn lost(grant: &Grant, loss: GrantLoss, has_open_id: bool) -> CliErro
     )
 }
 
-/// The error for a command that `run` stopped because the lease was about to end.
+/// Returns the error for a command that `run` stopped because the lease was about to end.
 pub(super) fn ran_out(grant: &Grant) -> CliError {
     let why = match grant.session().is_stalled() {
         true => "it did not touch its progress file within the stall limit",

@@ -49,7 +49,7 @@ pub(super) fn unwritable_files(error: &io::Error) {
     ));
 }
 
-/// A warning if `--grace` is longer than the TTL allows.
+/// Returns a warning if `--grace` is longer than the TTL allows.
 pub(super) fn grace_warning(given: Option<Duration>, ttl: Duration) -> Option<String> {
     let grace = GracePeriod::new(given, ttl);
     let available = grace.before_expiry();

@@ -1,4 +1,4 @@
-//! The result of a command that ran as one attempt of a task.
+//! Decides the result of a command that ran as one attempt of a task.
 //!
 //! Invariant: `run` succeeds only if no higher attempt had begun when its command ended. Otherwise a
 //! job system would count a replaced attempt's success as the whole job's. The loss signal is not

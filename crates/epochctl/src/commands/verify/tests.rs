@@ -7,7 +7,7 @@ use crate::commands::CtlCommand;
 use crate::exit::USAGE;
 use crate::testing::{NOW_S, file_with, first_bundle, key, parse, root};
 
-/// A holderless certificate, signed by these keys.
+/// Returns a certificate without a holder, signed by the keys made from `secrets`.
 fn certificate(secrets: &[u8]) -> String {
     let fence = Fence {
         incarnation: root(100).incarnation(),

@@ -23,7 +23,7 @@ fn node(me: NodeId) -> Directory {
     directory
 }
 
-/// Node 2, after a move to "new".
+/// Returns the directory of node 2 after that node has moved to the host "new".
 fn moved() -> Directory {
     let mut two = node(2);
     two.book.plan_move(2, on("new"), &roster(0, "old"));

@@ -1,4 +1,4 @@
-//! Raft calls between nodes, over real connections.
+//! This file tests Raft calls between nodes, over real connections.
 
 use std::time::Duration;
 
@@ -149,7 +149,8 @@ async fn an_acknowledgement_is_remembered_when_it_is_counted() {
     assert!(refused.contains("node 2 has lost"), "{refused}");
 }
 
-/// An append of the entry at `index`, which follows the one before.
+/// Returns an append of the entry at `index`. It names the entry at `index - 1`, if there is one, as
+/// its predecessor.
 fn entry_at(index: u64) -> AppendRequest {
     let mut append = beat(index.checked_sub(1).map(|before| log_id(1, before)));
     append.entries.push(blank(1, index));
@@ -194,7 +195,8 @@ async fn each_append_on_a_stream_is_checked() {
 #[tokio::test]
 async fn an_answer_of_an_unverified_process_does_not_count() {
     let (one, _two) = TestNode::pair().await;
-    // An honest restart: the new process verifies node 1, but node 1 does not verify it.
+    // Node 2 restarts without losing data. Its new process verifies node 1, but node 1 does not verify
+    // the new process.
     let again = TestNode::start(2).await;
     again.ping(&one).await;
     assert_eq!(

@@ -1,4 +1,4 @@
-//! What is remembered of one peer, and how each of its processes is verified.
+//! Holds what this node remembers of one peer, and verifies each of that peer's processes.
 //!
 //! Invariant: at most one process of a peer is verified, and a new one is judged only when two
 //! conditions hold:
@@ -26,18 +26,20 @@ pub(super) struct PeerRecord {
     pub(super) position: DiskPosition,
     /// Whether the peer is lost. This is permanent: the node must be replaced under a new id.
     pub(super) lost: bool,
-    /// This node's own mark at the time of the last verdict.
+    /// This node's own handshake sequence number (mark) at the time when it last judged a process of
+    /// this peer.
     #[serde(skip)]
     judged_at: u64,
-    /// The latest mark received from the peer, and from which process. Handshakes echo it.
+    /// The latest mark (sequence number) received from the peer, and the process that sent it. This
+    /// node's handshakes echo the mark.
     #[serde(skip)]
     pub(super) echoed: Option<(ProcessId, u64)>,
-    /// How many handshakes were sent since the last one from the verified process arrived. This is a
-    /// count and not a time, because time also passes while this process is paused, even if the peer's
-    /// process is running normally.
+    /// How many handshakes this node has sent since it last received a handshake from the verified
+    /// process. This is a count and not a time, because time also passes while this process is paused,
+    /// even if the peer's process is running normally.
     #[serde(skip)]
     pub(super) unanswered: u32,
-    /// A process that was not judged because the verified one is alive.
+    /// Another process of the peer, which was not judged because the verified process is still alive.
     #[serde(skip)]
     contender: Option<ProcessId>,
 }
@@ -54,9 +56,9 @@ pub(super) enum HandshakeResult {
 }
 
 impl PeerRecord {
-    /// Judges an unknown process against what earlier ones acknowledged. `echo` is the latest of
-    /// this node's marks that the unknown process has received, and `last_mark` is the latest mark
-    /// that this node has issued.
+    /// Judges an unknown process against what the peer's earlier processes acknowledged. `echo` is the
+    /// latest of this node's marks that the unknown process has received, and `last_mark` is the latest
+    /// mark that this node has issued.
     pub(super) fn on_handshake(
         &mut self,
         process: ProcessId,

@@ -1,4 +1,4 @@
-//! Verdicts on restarted, copied and rolled-back peers.
+//! This file tests the verdicts on peers that were restarted, copied or rolled back.
 
 mod traces;
 
@@ -14,12 +14,13 @@ fn vote(term: u64, node: NodeId) -> LeaderId {
     LeaderId::new(term, node)
 }
 
-/// A new process on an empty disk.
+/// Returns the detector of a new process that starts on an empty disk.
 fn empty(id: NodeId) -> RollbackDetector {
     new_detector(id, DiskPosition::default())
 }
 
-/// A vote for node 1 in `term`, and a log that ends with that leader's entry at `index`.
+/// Returns a disk position that has a vote for node 1 in `term`, and a log that ends with that leader's
+/// entry at `index`.
 fn at(term: u64, index: u64) -> DiskPosition {
     under(vote(term, ME), index)
 }
@@ -47,7 +48,8 @@ fn acquaint(peer: &mut RollbackDetector, detector: &mut RollbackDetector) {
     greet(peer, detector);
 }
 
-/// A detector that has verified the process of a new peer.
+/// Returns two detectors: this node's and a new peer's. This node has already verified the peer's
+/// process.
 fn acquainted() -> (RollbackDetector, RollbackDetector) {
     let mut detector = empty(ME);
     let mut peer = empty(PEER);
@@ -68,7 +70,7 @@ fn acknowledge(
     recorded.unwrap();
 }
 
-/// The verdict on the peer's next process, which starts with `start` on its disk.
+/// Restarts the peer with `start` on its disk, and returns the verdict on its new process.
 fn restarted(detector: &mut RollbackDetector, start: DiskPosition) -> Result<(), UntrustedPeer> {
     let mut next = new_detector(PEER, start);
     detector.assume_ended(PEER);
@@ -76,7 +78,7 @@ fn restarted(detector: &mut RollbackDetector, start: DiskPosition) -> Result<(),
     admitted(detector, &next)
 }
 
-/// This node's next process, with the same `peers.json`.
+/// Returns the detector of this node's next process, which reads the same `peers.json`.
 fn reopened(detector: &RollbackDetector) -> RollbackDetector {
     let json = serde_json::to_string(&detector.remembered).unwrap();
     let remembered = serde_json::from_str(&json).unwrap();
@@ -218,7 +220,7 @@ fn late_messages_of_an_earlier_process_are_ignored() {
 #[test]
 fn a_late_handshake_of_an_earlier_process_is_ignored() {
     let (mut detector, mut earlier) = acquainted();
-    // One process that the detector has never seen, and one that it has.
+    // Take two processes of the peer: the detector has never seen one of them, and has seen the other.
     let mut unanswered = empty(PEER);
     greet(&mut detector, &mut unanswered);
     greet(&mut detector, &mut earlier);

@@ -1,4 +1,4 @@
-//! Whether a node is caught up, and has its links to the other voters.
+//! This file tests whether a node counts as caught up, and whether it has links to the other voters.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use epoch_proto::raft::Unreached;
 use super::*;
 
 impl Protocol {
-    /// A heartbeat arrives after 100 ms. Returns whether this node is then caught up.
+    /// Delivers a heartbeat after 100 ms. Returns whether this node is then caught up.
     fn ticks(&mut self, committed: u64, applied: u64) -> bool {
         self.wait(ms(100));
         let committed = log_id(1, committed);
@@ -16,8 +16,8 @@ impl Protocol {
         self.is_caught_up(self.me)
     }
 
-    /// Returns each change of whether this node is caught up, while one entry is committed in each
-    /// tick and applied `lag` ticks later.
+    /// Commits one entry in each tick, and applies it `lag` ticks later. Returns whether this node is
+    /// caught up, with one value for each time that this changes.
     fn trails(&mut self, entries: Range<u64>, lag: u64) -> Vec<bool> {
         let mut changes: Vec<_> = entries
             .map(|index| self.ticks(index, index - lag))

@@ -1,4 +1,4 @@
-//! When a node campaigns, and which one writes the first entry.
+//! This file tests when a node campaigns, and which node writes the log's first entry.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The measured flush time.
+//! This file tests how the flush time is measured.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The leader's lease at a follower.
+//! This file tests the leader's lease at a follower.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! When a leadership ends.
+//! This file tests when a leadership ends.
 
 use super::*;
 

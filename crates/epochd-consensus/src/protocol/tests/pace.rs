@@ -1,4 +1,4 @@
-//! Slow disks, and the time-outs that allow for them.
+//! This file tests how slow disks are detected, and how time-outs allow for them.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What follows from a peer's answer to a ping.
+//! This file tests what a node concludes from a peer's answer to a ping.
 
 use super::*;
 

@@ -1,9 +1,9 @@
-//! A leader that cannot replicate.
+//! This file tests what happens to a leader that cannot replicate.
 
 use super::*;
 
-/// How long a leader with an uncommitted entry leads, up to a minute, if its peers answer like
-/// this.
+/// Returns how long a leader with an uncommitted entry keeps leading, up to a minute, if its peers
+/// answer as `change` specifies.
 fn resigns_after(
     change: impl Fn(&mut PingResponse),
     catches_up: bool,

@@ -1,4 +1,4 @@
-//! The quiet second, and nodes whose clock is wrong.
+//! This file tests the quiet second after a start, and nodes whose clock is wrong.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Which votes are fresh.
+//! This file tests which votes are recent enough to count in an election.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Which changes the state cache gets, across snapshots, installs and restarts.
+//! This file tests which changes are saved in the state cache across snapshots, installs and restarts.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -142,7 +142,7 @@ async fn chains_continue_across_restarts_and_begin_at_each_snapshot() {
     node.assert_continues(None, 20).await;
 
     let mut node = node.restart(folder.path(), StateSource::Checkpoint, 20);
-    // A snapshot also saves the changes before it.
+    // Taking a snapshot also saves the earlier changes in the state cache.
     node.snapshot(30).await;
     node.assert_begins(Some(30), 40).await;
     node.snapshot(50).await;
@@ -232,7 +232,7 @@ async fn states_are_saved_in_the_order_in_which_they_were_frozen() {
     node.restart(folder.path(), StateSource::Checkpoint, 40);
 }
 
-/// A log whose disk has every entry.
+/// Returns the status of a log in which every entry is already flushed.
 fn flushed_log() -> LogStatus {
     let log = LogStatus::default();
     let last = Some(log_id(u64::MAX, u64::MAX));

@@ -1,4 +1,4 @@
-//! What the log stores, and that no write returns before its flush.
+//! This file tests what the log stores, and that no write returns before its flush.
 
 use std::io;
 use std::path::Path;
@@ -157,8 +157,8 @@ impl File for GatedFile {
     }
 }
 
-/// Whether every write waits for its flush: none may return while the gate is closed, and all
-/// must once it opens.
+/// Returns whether every write waits for its flush. No write may return while the gate blocks syncs,
+/// and every write must return once the gate opens.
 async fn acknowledges_after_its_flush(broken: bool) -> bool {
     type LogWrite = fn(LogStore) -> futures::future::BoxFuture<'static, bool>;
     let changes: [LogWrite; 4] = [

@@ -1,5 +1,5 @@
-//! A model check of the commit rule, with a leader that counts its entries before it has flushed
-//! them.
+//! This file model-checks the commit rule. In the model, a leader counts its own entries before it has
+//! flushed them.
 //!
 //! Three nodes elect, append, flush, replicate and crash in every order. Each leader writes one
 //! entry, and the first may write two. A message is handled at once or lost, and a follower flushes
@@ -191,7 +191,7 @@ impl Model for Rule {
 
 const PROMISE: &str = "nothing that was shown is lost";
 
-/// The number of leaders on the shortest path to a violation.
+/// Returns the number of leaders on the shortest path to a violation.
 fn leaders_until_broken(rule: Rule) -> Option<usize> {
     let checked = rule.checker().spawn_bfs().join();
     println!("{} states", checked.unique_state_count());

@@ -1,5 +1,6 @@
-//! Random traces of one peer, as one node's detector sees them. A peer that has lost nothing is
-//! never declared lost, and one that has lost something always is.
+//! This file runs random sequences of events (traces) for one peer, and feeds them to one node's
+//! detector. The detector must never declare a peer lost that has lost nothing, and must always do so
+//! if the peer has lost something.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +18,11 @@ const STEPS: usize = 120;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PlantedFault {
     None,
-    /// A granted vote is remembered with the log id that came along.
+    /// A granted vote is remembered together with the log id that came with it.
     LogWithVote,
     /// Handshakes count however old they are.
     LateHandshakes,
-    /// Messages count whichever process sent them.
+    /// Messages count no matter which process sent them.
     AnyProcess,
     /// Acknowledgements are counted without being remembered.
     Forgetful,
@@ -48,8 +49,8 @@ impl ModelDisk {
             || message.vote == self.vote && message.last.is_none_or(|last| self.log.contains(&last))
     }
 
-    /// Whether this disk lacks something in `message` that consensus relies on: the vote, or an entry
-    /// that was acknowledged to the same leader that created it.
+    /// Whether this disk lacks something in `message` that consensus relies on. That is either the
+    /// vote, or an entry that was acknowledged to the same leader that created the entry.
     fn breaks(&self, message: &DiskPosition) -> bool {
         let own_entry = message
             .last
@@ -83,7 +84,8 @@ enum ToPeer {
 #[derive(Debug, Clone)]
 enum ToDetector {
     Handshake(Handshake),
-    /// A requested or granted vote, and the last log id, which must not count.
+    /// A requested or granted vote, together with the last log id. The detector must not count that log
+    /// id.
     Voted(LeaderId, Option<LogId>),
     SentAsLeader(LeaderId, Option<LogId>),
     Acknowledged(ModelAppend),
@@ -104,7 +106,7 @@ struct PeerTrace<'a> {
     random: StdRng,
     plant: PlantedFault,
     detector: RollbackDetector,
-    /// `peers.json` as last written, and how many of `facts` it covers.
+    /// The text of `peers.json` as it was last written, and how many items of `facts` that text covers.
     written: (String, usize),
     peer: RollbackDetector,
     disk: ModelDisk,
