@@ -47,8 +47,8 @@ pub struct AttemptTerms {
     pub task: Task,
     /// The attempt's number.
     pub number: AttemptNumber,
-    /// The retention from the leader's settings. It is part of the command, so that nodes with
-    /// different settings still reach the same state.
+    /// The task retention, taken from the leader's settings. It is part of the command, so that
+    /// nodes with different settings still reach the same state.
     pub retention: TaskRetention,
 }
 
@@ -57,7 +57,7 @@ pub struct AttemptTerms {
 pub struct SessionAttempt {
     /// The attempt, as the session's Open named it.
     pub terms: AttemptTerms,
-    /// The attempt that has ended the session.
+    /// If a higher attempt has ended the session, this is that attempt's number.
     pub replaced_by: Option<AttemptNumber>,
 }
 

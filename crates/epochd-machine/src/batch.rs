@@ -17,7 +17,8 @@ pub const BATCH_DECODED_BYTES_MAX: usize = 1 << 20;
 
 const MAGIC: &[u8] = b"EPB";
 
-/// One leadership. A term can have several leaderships, with different nodes.
+/// Identifies one node's time as leader. One Raft term can have several such leaderships, each of a
+/// different node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Leadership {
     /// The Raft term.
@@ -26,7 +27,8 @@ pub struct Leadership {
     pub node: NodeId,
 }
 
-/// The id of a log entry, according to the log. Ids are ordered as in an election.
+/// The id that the Raft log has given an entry. Ids are ordered in the way that an election
+/// compares logs: by leadership, and then by index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId {
     /// The leadership that wrote the entry.
@@ -60,7 +62,7 @@ pub struct EncodedCommand {
 }
 
 impl EncodedCommand {
-    /// The exact number of bytes that the command adds to a batch.
+    /// Returns the exact number of bytes that the command adds to a batch.
     #[must_use]
     pub fn size(&self) -> usize {
         self.bytes.len()
@@ -72,7 +74,7 @@ impl EncodedCommand {
         self.weight
     }
 
-    /// How many scopes the command asks for; at least 1.
+    /// Returns how many scopes the command asks for; at least 1.
     #[must_use]
     pub fn scope_count(&self) -> usize {
         self.scope_count

@@ -1,4 +1,5 @@
-//! What each kind of command provides, and the macro that joins the kinds into [`Command`].
+//! This file defines the trait that each kind of command implements, and the macro that joins the
+//! kinds into [`Command`].
 //!
 //! [`Command`]: crate::Command
 
@@ -11,7 +12,7 @@ pub(crate) trait CommandKind {
     /// Changes the state. After an error, nothing but the audit log may have changed.
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult;
 
-    /// The lowest format whose batches can hold this command.
+    /// Returns the lowest format whose batches can hold this command.
     fn format(&self) -> Format {
         Format::FIRST
     }

@@ -20,7 +20,8 @@ pub(crate) fn next(last: Option<Epoch>, now_ms: u64) -> Option<Epoch> {
     Epoch::new(next).ok()
 }
 
-/// Whether a free scope's row can be dropped, because time alone keeps its next epoch above `last`.
+/// Whether a free scope's row can be dropped. It can once the time alone guarantees that the
+/// scope's next epoch is above `last`.
 pub(crate) fn forgettable(last: Epoch, now_ms: u64) -> bool {
     let floor = floor_at(now_ms);
     let has_saturated = floor == u64::MAX;

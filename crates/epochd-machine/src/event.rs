@@ -1,4 +1,5 @@
-//! The events of applying an entry, for the leader's leases and timers, for watches and for metrics.
+//! Applying a log entry produces these events. They drive the leader's leases and timers, the
+//! watches and the metrics.
 
 use epoch_core::{AttemptNumber, Cursor, Epoch, Holder, RequestId, Scope, SessionId};
 use epochd_history::{Block, Cause};
@@ -28,7 +29,7 @@ pub enum StateEvent {
     /// A higher attempt of a task has begun. Events for the ends of the lower attempt's sessions
     /// follow.
     AttemptReplaced,
-    /// A task was forgotten before its time, to make room.
+    /// A task was forgotten before its retention was over, to make room for another task.
     TaskEvicted,
     /// A grant began or ended.
     Grant(GrantEvent),
@@ -105,7 +106,7 @@ pub struct GrantEvent {
     pub cause: Option<Cause>,
     /// If a higher attempt of the holder's task ended the grant, the number of that attempt.
     pub replaced_by: Option<AttemptNumber>,
-    /// The request id that a new grant answers.
+    /// For a new grant, the request id of the acquire that asked for it.
     pub request_id: Option<RequestId>,
     /// The new holder, or the holder that lost the grant.
     pub who: Option<(Holder, SessionId)>,

@@ -1,4 +1,4 @@
-//! Formats: the versions of all that is replicated and stored.
+//! A format is a version of all replicated and stored data.
 //!
 //! A cluster is at one format at a time, which is part of its state. Commands, their effects, the state
 //! hash and stored files follow that format, so nodes of different versions stay equal until an
@@ -13,7 +13,7 @@
 use std::error::Error;
 use std::fmt;
 
-/// A version of all that is replicated and stored.
+/// A version of all replicated and stored data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Format(pub u8);
 
@@ -105,7 +105,7 @@ pub struct Unreadable {
 }
 
 impl Unreadable {
-    /// Finds this error among the sources of another.
+    /// Searches the source chain of `error` for an error of this type.
     #[must_use]
     pub fn behind(error: &(dyn Error + 'static)) -> Option<Self> {
         match error.downcast_ref() {

@@ -143,7 +143,7 @@ impl LoadError {
         Self::Inconsistent(format!("two rows for {key:?}"))
     }
 
-    /// Fails with `problem` unless `holds`.
+    /// Fails with `problem` if `holds` is false.
     pub(crate) fn unless(holds: bool, problem: impl Display) -> Result<(), Self> {
         holds
             .then_some(())
@@ -155,9 +155,11 @@ impl LoadError {
 #[derive(Debug)]
 pub struct Loader {
     pub(crate) state: State,
-    /// For each leadership, the `GrantOrigin` that is shared by all its grants with default values.
+    /// Maps each leadership to one `GrantOrigin`, which all of that leadership's grants with
+    /// default values share.
     pub(crate) origins: BTreeMap<Leadership, Arc<GrantOrigin>>,
-    /// The header, whose `sections` count down the rows that are still to come.
+    /// The header. Its `sections` are decremented as rows are added, so they count the rows that
+    /// are still to come.
     header: StateHeader,
 }
 

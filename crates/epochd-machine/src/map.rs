@@ -113,7 +113,7 @@ impl<K: MapKey, V: Clone> OrdMap<K, V> {
         self.period += 1;
     }
 
-    /// The entries that [`insert`](Self::insert) has written in this period, in order.
+    /// Returns the entries that [`insert`](Self::insert) has written in this period, in order.
     pub(crate) fn written(&self) -> impl Iterator<Item = &(K, V)> {
         self.root.written(self.period)
     }
@@ -165,7 +165,7 @@ impl<K: MapKey, V: Clone> OrdMap<K, V> {
     ) -> impl Iterator<Item = (&K, &V)> + use<'_, K, V, F> {
         let mut leaf = self.root.leaf_from(&wanted);
         let mut last = None;
-        // Each further leaf is searched from the root, so an iterator needs no stack.
+        // The iterator finds each further leaf by a new search from the root, so it needs no stack.
         std::iter::from_fn(move || {
             if leaf.is_empty() {
                 let last = last?;

@@ -135,7 +135,7 @@ pub enum Outcome {
         /// True when the intent had taken effect before.
         replayed: bool,
     },
-    /// A Release took effect, or found it done.
+    /// A Release took effect, or found that the grant was already released.
     Released {
         /// False if the grant had been released before.
         released: bool,
@@ -194,7 +194,7 @@ pub enum CommandError {
         "this attempt has {TASK_SESSIONS_MAX} sessions already; let its grants share a session"
     )]
     TaskSessionLimit,
-    /// The log entry has replaced as many sessions as it may.
+    /// This log entry has already ended the maximum number of sessions of replaced attempts.
     #[error("too many sessions of lower attempts are being ended at once")]
     ReplacementLimit,
     /// The task has live sessions.
@@ -236,7 +236,7 @@ pub enum CommandError {
     /// The session to transfer to is not there.
     #[error("the session to transfer to has expired, was closed, or does not exist")]
     TargetExpired,
-    /// A transfer to the session that has the grant.
+    /// The transfer names the session that already has the grant.
     #[error(
         "the session to transfer to is the grant's own; acquire with reissue gives it the next epoch"
     )]
@@ -282,10 +282,10 @@ pub enum CommandError {
         "the open_id is of a live session with another holder, ttl, stall_limit, holder key, task or attempt"
     )]
     OpenIdReused,
-    /// The request ids of an AcquireMany run out of range.
+    /// The consecutive request ids of an AcquireMany would exceed the range of valid ids.
     #[error("request_id and as many after it as there are scopes must stay below 2^53")]
     RequestIdsOver,
-    /// The request id is at or below the highest one forgotten.
+    /// The request id is too old: it is at or below the highest id that the session has forgotten.
     #[error("the request id is too old: ids up to {forgotten} are forgotten")]
     RequestIdTooOld {
         /// The highest id forgotten.
@@ -296,8 +296,9 @@ pub enum CommandError {
     WriteOvertaken {
         /// The highest id of the grant's writes.
         highest: u64,
-        /// The highest id that the record has forgotten. If the refused write's id is higher, that
-        /// write has never taken effect. Otherwise it is unknown whether it has.
+        /// The highest id that the record has forgotten. If the refused write's id is above this
+        /// id, that write has never taken effect. Otherwise it is unknown whether the write took
+        /// effect earlier.
         forgotten: u64,
     },
     /// No such epoch was granted.
@@ -362,7 +363,7 @@ pub enum CommandError {
          signing, or have the root key sign a bundle without it (epochctl key sign --remove)"
     )]
     LastKey,
-    /// Too many keys are on offer from nodes that are not in the bundle.
+    /// Too many keys have been offered by nodes that are not in the bundle.
     #[error(
         "too many nodes that are in no bundle offer keys; add them with the root key, or retire \
          what they offer"
@@ -411,7 +412,7 @@ pub enum CommandError {
     /// Too many identity rules or issuers.
     #[error("the cluster has reached its limit of identity rules or issuers; remove some rules")]
     RuleLimit,
-    /// One rule could build the principal of another.
+    /// One identity rule could produce the same principal name as another rule.
     #[error(
         "one rule could build another's principal: a rule that uses claims reserves all names that \
          begin with its own and a colon"
@@ -490,7 +491,7 @@ impl CommandError {
         }
     }
 
-    /// The scope's last epoch, if the refusal names one.
+    /// Returns the scope's last epoch, if the refusal names one.
     #[must_use]
     #[expect(
         clippy::wildcard_enum_match_arm,

@@ -114,14 +114,15 @@ pub enum SessionItem {
 /// A position among a session's items. Grants come first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SessionCursor {
-    /// A grant, by its request id (none for a transferred one) and its scope.
+    /// A grant, identified by its request id and its scope. A transferred grant may have no request
+    /// id.
     Grant(Option<RequestId>, Scope),
     /// A wait, by its request id.
     Wait(RequestId),
 }
 
 impl State {
-    /// One scope, with the first `queue_limit` waits of its queue.
+    /// Returns one scope, with the first `queue_limit` waits of its queue.
     #[must_use]
     pub fn scope(&self, scope: &Scope, queue_limit: usize) -> ScopeState {
         let queue = self.queue(scope).take(queue_limit).filter_map(|(_, wait)| {
@@ -190,7 +191,7 @@ impl State {
         }
     }
 
-    /// The held scopes that begin with `prefix`, in byte order and without their queues. If
+    /// Returns the held scopes that begin with `prefix`, in byte order and without their queues. If
     /// `holder` is given, only that holder's scopes are listed.
     #[must_use]
     pub fn list(
@@ -215,7 +216,7 @@ impl State {
         Page::of(rows, limit)
     }
 
-    /// The scopes that begin with `prefix` and are in their lock delay, in byte order.
+    /// Returns the scopes that begin with `prefix` and are in their lock delay, in byte order.
     #[must_use]
     pub fn list_delayed(
         &self,
@@ -232,7 +233,7 @@ impl State {
         )
     }
 
-    /// The records with a value whose scopes begin with `prefix`, in byte order.
+    /// Returns the records with a value whose scopes begin with `prefix`, in byte order.
     #[must_use]
     pub fn list_records(
         &self,
@@ -250,7 +251,7 @@ impl State {
         Page::of(rows, limit)
     }
 
-    /// The current grants that a query of the history selects, by scope.
+    /// Returns the current grants that match a history query, ordered by scope.
     #[must_use]
     pub fn held_grants(
         &self,
@@ -285,7 +286,7 @@ impl State {
         )
     }
 
-    /// A session's grants and waits; `None` if the session is gone.
+    /// Returns a session's grants and waits; `None` if the session is gone.
     #[must_use]
     pub fn session_page(
         &self,
@@ -342,7 +343,7 @@ impl State {
         )
     }
 
-    /// Up to `limit` principals that have permissions, tokens or limits, in byte order.
+    /// Returns up to `limit` principals that have permissions, tokens or limits, in byte order.
     #[must_use]
     pub fn principals(&self, last: Option<&Principal>, limit: usize) -> Vec<Principal> {
         let permitted = self.rows.permissions.values().map(|row| &row.principal);
@@ -355,7 +356,7 @@ impl State {
         later.take(limit).cloned().collect()
     }
 
-    /// The audit records with a number below `before`, newest first.
+    /// Returns the audit records with a number below `before`, newest first.
     #[must_use]
     pub fn audit(&self, before: Option<u64>, limit: usize) -> Page<AuditRecord, u64> {
         let rows = self.rows.audit.iter_below(before.unwrap_or(u64::MAX));

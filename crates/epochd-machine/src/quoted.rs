@@ -56,7 +56,8 @@ mod tests {
         assert_eq!(hash, 0x09bd_3edd_4239_bc27);
     }
 
-    /// The first line outside tests and error messages whose result depends on the compiler.
+    /// Returns the first line of `source` whose behaviour depends on the compiler's version. Tests
+    /// and error messages are ignored.
     fn compiler_dependent(source: &str) -> Option<&str> {
         const BANNED: [&str; 11] = [
             "?}",

@@ -13,7 +13,7 @@ use crate::{AuditAction, LockDelay, ScopeRow, ScopeStatus, SessionState, State};
 /// What a new incarnation starts with.
 #[derive(Debug, Clone)]
 pub struct NewIncarnation {
-    /// The incarnation's first trust bundle, which names it.
+    /// The incarnation's first trust bundle. It contains the incarnation's id.
     pub bundle: Arc<SignedBundle>,
     /// The lowest replicated time, in milliseconds since 1970.
     pub now_ms: u64,

@@ -1,4 +1,4 @@
-//! What follows from bundles, offers and retired keys together: which keys sign now, and what the
+//! This file combines bundles, offers and retired keys to decide which keys sign now, and what the
 //! next bundle holds.
 
 use std::collections::BTreeMap;
@@ -57,7 +57,8 @@ pub struct SigningKeyInfo {
 pub enum NodeNeeded {
     /// No other node signs certificates now.
     ToSign {
-        /// When another node's key starts signing, in seconds since 1970, if there is one.
+        /// The time at which another node's key starts signing, in seconds since 1970. `None` if
+        /// there is no such key.
         until_s: Option<u64>,
     },
     /// The other nodes are too few to sign the next bundle, because the majority is counted over
@@ -79,7 +80,7 @@ struct CanSign {
 }
 
 impl State {
-    /// All signing keys, by node: those of the newest bundle, then those that are offered.
+    /// Returns all signing keys, by node: those of the newest bundle, then those that are offered.
     #[must_use]
     pub fn signing_keys(&self) -> Vec<SigningKeyInfo> {
         let Some(current) = self.bundle() else {
@@ -135,8 +136,9 @@ impl State {
         current.next(now_s, keys).ok()
     }
 
-    /// When the next key becomes old enough to sign, or must leave the bundle because its node was
-    /// removed, in milliseconds since 1970.
+    /// Returns the next time at which a key changes its status, in milliseconds since 1970. At that
+    /// time a key either becomes old enough to sign, or must leave the bundle because its node was
+    /// removed.
     #[must_use]
     pub fn next_key_ms(&self) -> Option<u64> {
         let keys = self.bundle()?.bundle().keys().iter();
@@ -188,8 +190,8 @@ impl State {
         sign.map(|key| (key.node, key)).collect()
     }
 
-    /// For each node, the newest key that reached its start time while it was listed in a bundle of
-    /// the chain.
+    /// Returns each node's newest key that has begun to sign. A key counts only if a bundle of the
+    /// chain listed it when its start time came.
     fn newest_begun(&self, now_s: u64) -> BTreeMap<NodeId, (u64, [u8; 32])> {
         let mut newest = BTreeMap::new();
         let mut chain = self.bundles_after(0).map(SignedBundle::bundle).peekable();
@@ -219,8 +221,8 @@ impl State {
     }
 
     /// Returns why the cluster still needs this node for signing, so that it cannot be removed yet.
-    /// Returns `None` if the node is not needed. It also returns `None` if the other nodes could
-    /// not sign the next bundle, but neither waiting nor retiring old keys would change that.
+    /// Returns `None` if the node is not needed. If the other nodes cannot sign the next bundle,
+    /// and neither waiting nor retiring old keys would help, the result is `None` too.
     #[must_use]
     pub fn needed_of(&self, node: NodeId) -> Option<NodeNeeded> {
         let with = self.signing_without(|_key| false);
@@ -244,7 +246,7 @@ impl State {
         None
     }
 
-    /// What the nodes could sign now without the keys that `left_out` selects.
+    /// Returns what the nodes could sign now without the keys that `left_out` selects.
     fn signing_without(&self, left_out: impl Fn(&BundleKey) -> bool) -> CanSign {
         let Some(current) = self.bundle().map(SignedBundle::bundle) else {
             return CanSign::default();

@@ -19,8 +19,8 @@ pub struct State {
     pub(crate) group: u32,
     pub(crate) now_ms: u64,
     pub(crate) rows: Box<Tables>,
-    /// The `GrantOrigin` that is shared by all of the latest leadership's grants with default
-    /// values. It is a cache, not part of the state: `apply` sets it before use.
+    /// All grants of the latest leadership that have default values share this `GrantOrigin`. It is
+    /// a cache, not part of the state: `apply` sets it before use.
     pub(crate) origin: Arc<GrantOrigin>,
 }
 
@@ -120,7 +120,7 @@ impl State {
         }
     }
 
-    /// All rows in their stored form, in the order of their keys.
+    /// Returns all rows in their stored form, in the order of their keys.
     pub fn stored_rows(&self) -> impl Iterator<Item = Vec<u8>> {
         self.rows.iter().map(|row| row.encode())
     }

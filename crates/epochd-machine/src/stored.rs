@@ -41,7 +41,8 @@ pub enum DecodeError {
     /// The bytes are not a protobuf message of this type.
     #[error("malformed message")]
     Malformed(#[from] prost::DecodeError),
-    /// Unknown fields, trailing bytes, or an encoding that this version does not write.
+    /// The data has unknown fields or trailing bytes, or uses an encoding that this version does
+    /// not write.
     #[error("the message has {len} bytes, of which only {known} are known to this binary")]
     UnknownBytes {
         /// The stored length.
@@ -159,7 +160,7 @@ impl<const N: usize> Stored<Vec<u8>> for [u8; N] {
     }
 }
 
-/// The parser for values whose every stored form is valid.
+/// A parser that accepts everything. It is for types that have no invalid stored form.
 fn valid<T>(value: T) -> Result<T, Infallible> {
     Ok(value)
 }

@@ -26,13 +26,14 @@ pub(crate) trait RowKind: Clone + Debug + Eq {
     fn to_message(&self, key: &Self::Key) -> Self::Message;
     fn from_message(message: Self::Message) -> Result<(Self::Key, Self), DecodeError>;
 
-    /// The key as the state cache stores it, after a tag for the kind. Byte order must be the order of
-    /// the rows in a snapshot, so numbers are big-endian. The first byte is never 0. A new kind's tag
-    /// is `[6, n]`, with `n` one above that of the last kind in `lib.rs`.
+    /// Returns the key as the state cache stores it, after a tag for the kind. Byte order must be
+    /// the order of the rows in a snapshot, so numbers are big-endian. The first byte is never 0. A
+    /// new kind's tag is `[6, n]`, with `n` one above that of the last kind in `lib.rs`.
     fn key_bytes(key: &Self::Key) -> Vec<u8>;
 
-    /// Feeds a tag for the kind, the key and every stored field to the state hash. A new kind's tag
-    /// is `[4, n]`, with the `n` of its key. The first five kinds have one-byte tags.
+    /// Feeds the state hash with a tag for the kind, then the key, and then every stored field. A
+    /// new kind's tag is `[4, n]`, where `n` is the same as in the tag of its key. The first five
+    /// kinds have one-byte tags.
     fn hash(&self, key: &Self::Key, hasher: &mut RowHasher);
 
     /// Checks a row from a snapshot against the earlier tables, and adds it.
@@ -87,9 +88,9 @@ pub(crate) struct Table<R: RowKind> {
     cluster_id: ClusterId,
     /// The sum of the rows' hashes, modulo 2^128.
     pub(crate) sum: u128,
-    /// The keys that were removed since changes were last taken; `None` while they are not tracked.
-    /// A row that was added and removed within that time is left out, because the state cache has
-    /// never held it.
+    /// The keys that were removed since the last call of `take_changes`; `None` while changes are
+    /// not tracked. A row that was added and removed within that time is left out, because the
+    /// state cache has never held it.
     pub(crate) removed: Option<OrdSet<R::Key>>,
 }
 
@@ -171,7 +172,8 @@ impl<R: RowKind> Table<R> {
         Some(old)
     }
 
-    /// Changes fields of a row that no index reads, which saves rebuilding its index entries.
+    /// Changes a row in place, without rebuilding its index entries. Use it only for fields that no
+    /// index reads.
     pub(crate) fn update(&mut self, key: &R::Key, change: impl FnOnce(&mut R)) {
         if let Some(mut row) = self.rows.get(key).cloned() {
             change(&mut row);
@@ -259,7 +261,7 @@ macro_rules! tables {
         pub struct Changes { $($table: table::TableChanges<$row>,)* }
 
         impl Changes {
-            /// Each changed row once, as it was when the changes were taken.
+            /// Yields each changed row once, as it was when `take_changes` was called.
             pub fn rows(&self) -> impl Iterator<Item = RowChange> {
                 std::iter::empty()
                 $(.chain(self.$table.rows(|row| AnyRow::framed(proto::snapshot_row::Row::$kind(row)))))*

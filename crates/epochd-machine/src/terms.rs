@@ -112,8 +112,8 @@ milliseconds! {
 }
 
 impl LockDelay {
-    /// The length of the delay that reserves a free scope for its waiters while no epoch can be
-    /// issued. The delay is repeated until a grant is possible.
+    /// While no epoch can be issued, a lock delay of this length reserves a free scope for its
+    /// waiters. The delay is repeated until a grant is possible.
     pub(crate) const FOR_WAITERS: Self = Self(1_000);
 }
 

@@ -1,5 +1,5 @@
-//! Resident memory for each held scope. This is a test binary of its own, so that nothing else
-//! allocates in the process.
+//! This test measures the resident memory that each held scope takes. This is a test binary of its
+//! own, so that nothing else allocates in the process.
 #![cfg(target_os = "linux")]
 #![expect(
     clippy::disallowed_methods,

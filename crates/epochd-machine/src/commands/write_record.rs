@@ -118,7 +118,7 @@ impl CommandKind for WriteRecord {
 }
 
 impl WriteRecord {
-    /// The intents in `old` for which a repeated write is still recognised as a replay.
+    /// Returns the intents in `old` for which a repeated write is still recognised as a replay.
     fn live_intents(&self, state: &State, old: &ScopeRecord) -> Vec<DoneIntent> {
         let mut intents = old.intents.to_vec();
         if state.format() >= Format::FOURTH {
@@ -131,8 +131,8 @@ impl WriteRecord {
         intents
     }
 
-    /// Looks at the request ids of this write and of the same grant's writes in `old`, and returns
-    /// the highest id that is missing from the record `new`.
+    /// Returns the highest request id that the record `new` does not remember. The candidates are
+    /// this write's id, and the ids of the same grant's writes in `old`.
     fn forgotten_id(&self, old: Option<&ScopeRecord>, new: &ScopeRecord) -> Option<RequestId> {
         let own = old.filter(|old| old.epoch == self.epoch);
         let earlier = own.into_iter().flat_map(|old| old.intents.iter());

@@ -1,4 +1,5 @@
-//! Which entries of a leaf were written in the map's current period. The state cache saves those.
+//! Marks record which entries of a leaf were written in the map's current period. The state cache
+//! saves the marked entries.
 //!
 //! Beginning a new period touches no leaf: the marks of an earlier period just stop counting.
 

@@ -70,7 +70,8 @@ impl<K: MapKey, V: Clone> Node<K, V> {
         }
     }
 
-    /// The rest of a leaf from the first key that is `wanted`; empty if there is no such key.
+    /// Returns the rest of a leaf from the first key that is `wanted`; empty if there is no such
+    /// key.
     pub(super) fn leaf_from(&self, wanted: &impl Fn(&K) -> bool) -> &[(K, V)] {
         match self {
             Self::Leaf(leaf) => {
@@ -99,7 +100,7 @@ impl<K: MapKey, V: Clone> Node<K, V> {
         }
     }
 
-    /// The entries that were written in `period`, in order.
+    /// Returns the entries that were written in `period`, in order.
     pub(super) fn written(&self, period: u64) -> impl Iterator<Item = &(K, V)> {
         let mut unvisited = vec![self];
         let leaves = std::iter::from_fn(move || {
@@ -333,7 +334,7 @@ impl<K: MapKey, T: Clone> Sorted<K, T> {
         self.search.find(&self.entries, key)
     }
 
-    /// The position of the highest key that is at most `key`.
+    /// Returns the position of the highest key that is at most `key`.
     fn floor(&self, key: &K) -> Option<usize> {
         self.search(key).map_or_else(|at| at.checked_sub(1), Some)
     }

@@ -13,7 +13,8 @@ use super::width::SPLIT_AT;
 /// node's header fits into 256 bytes.
 const PREFIX_BYTES_MAX: usize = 40;
 
-/// How a node searches its entries, and what it keeps for that.
+/// A method of searching a tree node's entries, together with the data that the node keeps for that
+/// search.
 pub(crate) trait Search<K>: Clone {
     fn of<T>(entries: &[(K, T)]) -> Self;
 

@@ -1,4 +1,4 @@
-//! The map against the standard library's, under random changes.
+//! These tests apply random changes to this crate's map and to a `BTreeMap`, and compare the two.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use crate::tests::random::Random;
 
 const STEPS: u64 = 3_000;
 
-/// Names that share prefixes of many lengths, are prefixes of each other, and have equal heads.
+/// Makes a name from a number. The names share prefixes of many lengths, some are prefixes of
+/// others, and some are equal in the four bytes that a search compares first.
 fn name(number: u64) -> Scope {
     let start = ["a", "a/", "a/long/shared/start/", "b", "\u{e9}"][(number % 5) as usize];
     let digits = format!("{:b}", number / 5);
@@ -28,7 +29,7 @@ fn assert_same<K: MapKey + Debug>(map: &OrdMap<K, u64>, model: &BTreeMap<K, u64>
     assert_eq!(map.last().map(|(key, _)| key), model.keys().last());
 }
 
-/// Grows a map and empties it again. Clones from along the way must not change.
+/// Grows a map and empties it again. Clones that were taken along the way must not change.
 fn follows_the_model<K: MapKey + Debug>(seed: u64, key: impl Fn(u64, u64) -> K) {
     let mut random = Random::new(seed);
     let mut clones = Vec::new();

@@ -1,8 +1,9 @@
 //! The characters that [`Quoted`](super::Quoted) escapes. Never change this table: it affects the
 //! state's hash.
 //!
-//! They are those that Rust 1.95 escapes in the `Debug` form of a string: the quote, the backslash,
-//! and what Unicode 17 has as unprintable, unassigned or extending a grapheme.
+//! The table lists the characters that Rust 1.95 escapes in the `Debug` form of a string: the
+//! quote, the backslash, and all that Unicode 17 classes as unprintable, unassigned or extending a
+//! grapheme.
 
 /// Code points in rising order. They alternate between the start of an escaped range and its end.
 #[rustfmt::skip]

@@ -1,4 +1,4 @@
-//! The operator that the root key's holder adds during a restore.
+//! During a restore, the holder of the root key can add an operator. This file makes that change.
 //!
 //! The change is part of the incarnation's first snapshot, and not a command. So no node ever
 //! serves with the backup's original permissions and tokens, and no operator of the backup has to
@@ -56,8 +56,9 @@ pub enum NewOperatorError {
 }
 
 impl State {
-    /// Returns this state with another operator, audited at the log index `index`, and the tokens
-    /// that were removed. If the cluster had no permissions, it requires them from then on.
+    /// Returns a copy of this state with one more operator, and also returns the tokens that were
+    /// removed. The change is audited at the log index `index`. If the cluster had no permissions,
+    /// it requires them from then on.
     ///
     /// # Errors
     /// Fails if the name may not operate, or if a limit is reached.
@@ -67,7 +68,8 @@ impl State {
         index: u64,
     ) -> Result<(Self, Vec<Token>), NewOperatorError> {
         let mut state = self.clone();
-        // The permission comes first, so that an old token of this name counts as an operator's.
+        // Give the permission before removing tokens, so that this principal's old tokens count as
+        // an operator's tokens.
         state.let_operate(&operator.principal, index)?;
         let dropped = state.drop_tokens(operator.dropped, index);
         state.add_token_of(operator, index)?;
@@ -110,8 +112,8 @@ impl State {
             self.rows.tokens.remove(&token.hash);
             names.push(format!("{} of {}", token.label, token.principal));
         }
-        // Write one audit record for all tokens, because one for each could push out the whole
-        // audit log.
+        // Write a single audit record for all removed tokens. A record for each token could push
+        // all older records out of the audit log.
         if !names.is_empty() {
             let target = format!("{BY_ROOT}: {kind} ({}): {}", names.len(), names.join(", "));
             self.add_audit(index, None, AuditAction::TokenRemove, &target, None);

@@ -1,4 +1,5 @@
-//! The audit log: the latest actions of operators, including refused ones, and tenants' revokes.
+//! The audit log holds the operators' latest actions, including refused ones. It also holds the
+//! revokes that tenants make.
 
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ macro_rules! audit_actions {
     };
 }
 
-// The stored number, the variant and the public name.
+// Each line gives an action's stored number, its variant and its public name.
 audit_actions! {
     1 Revoke "revoke",
     2 PermissionGrant "permission-grant",
@@ -195,7 +196,7 @@ impl TableIndex<AuditRecord> for AuditIndex {
 }
 
 impl State {
-    /// The number of the newest audit record, or 0.
+    /// Returns the number of the newest audit record, or 0.
     #[must_use]
     pub fn last_audited(&self) -> u64 {
         self.rows.audit.last().map_or(0, |(newest, _)| *newest)
@@ -230,9 +231,9 @@ impl State {
         target: &str,
         refused: Option<Reason>,
     ) {
-        // A record can be a tenant's only if it is a revoke or a refused action. Treat any other
-        // action as an operator's without checking the permission, because the action may have just
-        // removed the operator's own permission.
+        // Only a revoke or a refused action can come from a tenant. Attribute every other action to
+        // an operator. Do not check the caller's permission for that, because the action may have
+        // just removed it.
         let is_open_to_tenants = action == AuditAction::Revoke || refused.is_some();
         let by_tenant =
             is_open_to_tenants && !self.may_operate(by) && self.format() >= Format::FOURTH;

@@ -110,14 +110,14 @@ impl State {
             .put(sequence, BundleRow(Arc::clone(bundle)));
     }
 
-    /// The nodes that have a key in the newest bundle.
+    /// Returns the nodes that have a key in the newest bundle.
     pub(crate) fn bundle_nodes(&self) -> BTreeSet<NodeId> {
         self.bundle()
             .map(|current| current.bundle().nodes())
             .unwrap_or_default()
     }
 
-    /// The cluster and its root key, which verifies statements.
+    /// Returns the cluster's id and its root key. Statements are verified against them.
     pub(crate) fn pin(&self) -> Option<Pin> {
         let cluster = self.cluster_id;
         let root = self.bundle()?.bundle().terms().root.clone();

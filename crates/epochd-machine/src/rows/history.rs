@@ -56,7 +56,7 @@ impl RowKind for HistoryRow {
 }
 
 impl State {
-    /// The edge of the history's tree, once the history has begun.
+    /// Returns the edge of the history's tree, once the history has begun.
     #[must_use]
     pub fn history(&self) -> Option<&Edge> {
         self.rows.history.get(&()).map(|row| &row.0)
@@ -71,7 +71,7 @@ impl State {
         blocks
     }
 
-    /// A scope's current grant, in the form that the history uses.
+    /// Returns a scope's current grant, in the form that the history uses.
     pub(crate) fn logged<'a>(
         &'a self,
         scope: &'a Scope,

@@ -1,4 +1,4 @@
-//! Identity rules: which JWTs of an outside issuer authenticate as which principal.
+//! Identity rules map the JWTs of an outside issuer to the principals that they authenticate.
 //!
 //! The state machine checks only the size of a rule's texts. The node interprets the texts, and
 //! decides whether a new rule is safe. That way, a later version with stricter checks can still
@@ -131,7 +131,7 @@ pub struct IdentityRule {
     pub subject: IdentityText,
     /// Further claims, which must all match.
     pub claims: BoundedList<ClaimMatch, RULE_CLAIMS_MAX>,
-    /// The principal, in which `{claim}` stands for a claim's value.
+    /// A template for the principal's name, in which `{claim}` is replaced by that claim's value.
     pub principal: IdentityText,
 }
 

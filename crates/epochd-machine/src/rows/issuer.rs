@@ -1,4 +1,5 @@
-//! Outside issuers of JWTs, and where their keys come from. An issuer has a row while a rule names it.
+//! This table holds the outside issuers of JWTs, and the source of each issuer's keys. An issuer
+//! has a row for as long as an identity rule names it.
 
 use crate::map::OrdMap;
 use crate::{
@@ -95,7 +96,7 @@ impl IdentityView {
 }
 
 impl State {
-    /// The rules, issuers and keys as they are now.
+    /// Returns the rules, issuers and keys as they are now.
     #[must_use]
     pub fn identity(&self) -> IdentityView {
         IdentityView {

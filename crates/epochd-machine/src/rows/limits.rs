@@ -14,7 +14,8 @@ pub const LIMITED_MAX: usize = if cfg!(test) { 100 } else { 10_000 };
 pub struct Limits {
     /// Live sessions.
     pub sessions: Option<u32>,
-    /// Current grants plus waits, since a wait can become a grant at any time.
+    /// The limit on current grants plus waits. Waits count because a wait can become a grant at any
+    /// time.
     pub grants: Option<u32>,
     /// Waits.
     pub waits: Option<u32>,

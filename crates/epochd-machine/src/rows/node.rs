@@ -1,5 +1,5 @@
-//! Nodes that an operator added or removed, so that no node id is assigned twice. Which nodes vote is
-//! Raft's membership, not part of this state.
+//! This table remembers the nodes that an operator has added or removed, so that no node id is
+//! assigned twice. Which nodes vote is Raft's membership, not part of this state.
 
 use epoch_core::NodeId;
 

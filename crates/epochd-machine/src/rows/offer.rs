@@ -8,8 +8,8 @@ use crate::{
     LoadError, Loader, RowHasher, RowKind, State, Stored, keyed_row, stored_struct, stored_value,
 };
 
-/// The most offers: one for each node of a bundle, plus one for each new node that is likely to be
-/// added at the same time.
+/// The maximum number of offers. It allows one for each node of a bundle, plus one for each new
+/// node that is likely to be added at the same time.
 pub const OFFERS_MAX: usize = if cfg!(test) { 12 } else { 32 };
 const _: () = assert!(OFFERS_MAX > BUNDLE_NODES_MAX);
 
@@ -71,14 +71,15 @@ impl RowKind for OfferRow {
 }
 
 impl State {
-    /// The key that a node has offered and that is in no bundle yet.
+    /// Returns the key that a node has offered and that is in no bundle yet.
     #[must_use]
     pub fn offered(&self, node: NodeId) -> Option<KeyId> {
         self.rows.offers.get(&node).map(|offer| offer.key.id())
     }
 
     /// Whether a node has lost its private keys for the current bundle. This is inferred from an
-    /// unendorsed offer, which a node in the bundle makes for no other reason.
+    /// unendorsed offer: a node that is in the bundle makes such an offer only when it has lost its
+    /// keys.
     #[must_use]
     pub fn has_lost_keys(&self, node: NodeId) -> bool {
         self.rows

@@ -1,4 +1,4 @@
-//! Permissions: which principal may do what with the scopes of a prefix.
+//! A permission says what a principal may do with the scopes that begin with a prefix.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub const PERMISSIONS_OF_ONE_MAX: usize = 64;
 /// Longest prefix of scopes, in bytes of UTF-8: as long as a scope.
 pub const PREFIX_BYTES_MAX: usize = SCOPE_BYTES_MAX;
 
-/// What a permission is for.
+/// A kind of action that a permission allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verb {
     /// Acquiring scopes, and writing their records.
@@ -92,7 +92,7 @@ impl Verbs {
     pub const ALL: Self = Self(31);
     /// The set of all verbs that the first format has.
     pub const OF_FIRST_FORMAT: Self = Self(15);
-    /// What an incarnation's first operator gets: read, revoke and operate.
+    /// The verbs that an incarnation's first operator gets: read, revoke and operate.
     pub const OF_OPERATOR: Self = Self(14);
 
     /// A set of verbs.
@@ -115,7 +115,7 @@ impl Verbs {
         }
     }
 
-    /// The set as bits: acquire 1, read 2, revoke 4, operate 8, metrics 16.
+    /// Returns the set as bits: acquire 1, read 2, revoke 4, operate 8, metrics 16.
     #[must_use]
     pub fn bits(self) -> u32 {
         u32::from(self.0)
@@ -187,7 +187,7 @@ impl Prefix {
         }
     }
 
-    /// The prefix as it was given, byte by byte.
+    /// Returns the prefix as it was given, byte by byte.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -1,4 +1,4 @@
-//! The recent calls that open a session and acquire a scope.
+//! This table remembers the recent calls that both open a session and acquire a scope.
 //!
 //! Invariant: such a call tries to acquire its scope at most once. A duplicate can arrive after the
 //! session has ended, and then opens a new session. If the duplicate acquired the scope too, one

@@ -79,8 +79,8 @@ pub struct IntentDigest {
 }
 
 impl IntentDigest {
-    /// The digest of an action that writes `value`, or that deletes the record if `value` is
-    /// `None`.
+    /// Returns the digest of an action that writes `value`, or that deletes the record if `value`
+    /// is `None`.
     #[must_use]
     pub fn of(id: &IntentId, value: Option<&Value>) -> Self {
         Self::of_action(
@@ -90,9 +90,9 @@ impl IntentDigest {
         )
     }
 
-    /// The digest of an action that writes `value` with a TTL. It differs from that of a write
-    /// without a TTL. Otherwise one could count as a replay of the other, and the caller would
-    /// wrongly believe that the record expires.
+    /// Returns the digest of an action that writes `value` with a TTL. It differs from that of a
+    /// write without a TTL. Otherwise one could count as a replay of the other, and the caller
+    /// would wrongly believe that the record expires.
     #[must_use]
     pub fn of_expiring(id: &IntentId, value: &Value) -> Self {
         Self::of_action(id, 2, value.as_bytes())
@@ -149,10 +149,11 @@ pub struct ScopeRecord {
     pub owner: Option<Principal>,
     /// The end of the record's TTL, in replicated time.
     pub expires_ms: Option<u64>,
-    /// When the record's removal is next tried, if a grant has kept it beyond its expiry.
+    /// If a grant has kept the record alive beyond its expiry, this is the time of the next try to
+    /// remove the record.
     pub(crate) postponed_to_ms: Option<u64>,
-    /// If a grant was keeping this record beyond its expiry and was then reissued, the epoch of the
-    /// reissued grant, which keeps the record too.
+    /// A grant keeps an expired record alive. If that grant is reissued, this field gets the new
+    /// epoch, so that the reissued grant keeps the record alive too.
     pub(crate) kept_for: Option<Epoch>,
 }
 
@@ -163,7 +164,7 @@ impl ScopeRecord {
         ROW_BYTES + scope.as_str().len() + value + self.intents.len() * INTENT_BYTES
     }
 
-    /// The revision that a caller must expect: 0 while there is no value.
+    /// Returns the revision that a caller must expect: 0 while there is no value.
     #[must_use]
     pub fn expected(&self) -> u64 {
         self.value.as_ref().map_or(0, |_| self.revision.get())
@@ -309,12 +310,12 @@ impl TableIndex<ScopeRecord> for RecordIndex {
 }
 
 impl State {
-    /// All records, also removed ones that still remember intents.
+    /// Returns all records, including deleted records that still remember intents.
     pub fn records(&self) -> impl Iterator<Item = (&Scope, &ScopeRecord)> {
         self.rows.records.iter()
     }
 
-    /// A scope's record, which may be a deleted one, but not an expired one.
+    /// Returns a scope's record. A deleted record is returned too, but an expired record is not.
     #[must_use]
     pub fn record(&self, scope: &Scope) -> Option<&ScopeRecord> {
         let record = self.rows.records.get(scope)?;

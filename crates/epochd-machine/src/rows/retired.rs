@@ -11,8 +11,8 @@ const _: () = assert!(RETIRED_KEPT > BUNDLE_KEYS_MAX);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RetiredRow {
     pub(crate) kid: KeyId,
-    /// When the key retires, in milliseconds of replicated time. For a removed node's key this is
-    /// in the future, when its last certificate has expired.
+    /// When the key retires, in milliseconds of replicated time. For a removed node's key, this is
+    /// the future time at which the key's last certificate will have expired.
     pub(crate) time_ms: u64,
 }
 

@@ -11,8 +11,8 @@ use crate::{
     SessionKey, State, Stored, TEST_BOUND, TableIndex, epoch_rule, field, invalid, proto,
 };
 
-/// The maximum number of current grants, at about 250 bytes each. Scopes in their lock delay count
-/// too, because each reserves room for its next holder.
+/// Returns the maximum number of current grants, at about 250 bytes each. Scopes in their lock
+/// delay count too, because each reserves room for its next holder.
 #[must_use]
 pub fn grants_max(format: Format) -> usize {
     let first = if cfg!(test) { TEST_BOUND } else { 4_000_000 };
@@ -30,7 +30,8 @@ pub(crate) struct ScopeRow {
     pub(crate) status: ScopeStatus,
 }
 
-// The memory for each held scope is a documented figure, which a larger row would exceed.
+// The documentation states how much memory each held scope takes. A larger row would exceed that
+// figure.
 const _: () = assert!(size_of::<ScopeRow>() == 48);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,8 +65,8 @@ pub(crate) struct GrantOrigin {
     pub(crate) terms: GrantTerms,
     /// The grant that was transferred to make this one.
     pub(crate) before: Option<(SessionKey, Epoch)>,
-    /// The highest request id of this grant's record writes, among the ids that the record itself
-    /// does not remember.
+    /// The highest request id that this grant has used for a record write, and that the record
+    /// itself does not remember.
     pub(crate) forgotten_write: Option<RequestId>,
 }
 
@@ -266,7 +267,8 @@ impl RowKind for ScopeRow {
 pub(crate) struct ScopeIndex {
     /// Current grants by session and request id.
     pub(crate) grants: OrdSet<(SessionKey, Option<RequestId>, Scope)>,
-    /// Available scopes by last epoch, so those that can be forgotten come first.
+    /// The available scopes, ordered by last epoch, so that the scopes that can be forgotten come
+    /// first.
     pub(crate) free: OrdSet<(Epoch, Scope)>,
     /// Scopes in their lock delay.
     pub(crate) delayed: OrdSet<Scope>,
@@ -348,12 +350,12 @@ impl State {
         old
     }
 
-    /// The table's own copy of a name, so that all rows of a scope share one allocation.
+    /// Returns the table's own copy of a name, so that all rows of a scope share one allocation.
     pub(crate) fn interned(&self, scope: &Scope) -> Scope {
         self.scope_row(scope).0.clone()
     }
 
-    /// The [interned](Self::interned) name and the row, in one lookup.
+    /// Returns the [interned](Self::interned) name and the row, in one lookup.
     pub(crate) fn scope_row<'a>(&'a self, scope: &'a Scope) -> (&'a Scope, Option<&'a ScopeRow>) {
         let (name, row) = self.rows.scopes.get_key_value(scope).unzip();
         (name.unwrap_or(scope), row)
@@ -363,13 +365,14 @@ impl State {
         self.rows.scopes.get(scope).map(|row| row.epoch)
     }
 
-    /// The number of current grants plus scopes in their lock delay, which [`grants_max`] limits.
+    /// Returns the number of current grants plus scopes in their lock delay, which [`grants_max`]
+    /// limits.
     pub(crate) fn grants_and_delays(&self) -> usize {
         let index = &self.rows.scopes.index;
         index.grants.len() + index.delayed.len()
     }
 
-    /// The scope that a session holds under a request id.
+    /// Returns the scope that a session holds under a request id.
     pub(crate) fn scope_held_by(
         &self,
         session: SessionKey,
@@ -383,7 +386,7 @@ impl State {
         ((*key, *id) == wanted).then_some(scope)
     }
 
-    /// The scopes that a session holds, by request id, after `after`.
+    /// Returns the scopes that a session holds, ordered by request id, starting after `after`.
     pub(crate) fn grants_of(
         &self,
         session: SessionKey,
@@ -401,12 +404,12 @@ impl State {
         from.map_while(move |(key, _, scope)| (*key == session).then_some(scope))
     }
 
-    /// Every scope in its lock delay, with the epoch that expired.
+    /// Returns every scope in its lock delay, with the epoch that expired.
     pub fn delays(&self) -> impl Iterator<Item = (Scope, Epoch, LockDelay)> {
         self.delays_after("")
     }
 
-    /// The scopes in their lock delay whose names sort after `after`.
+    /// Returns the scopes in their lock delay whose names sort after `after`.
     pub fn delays_after(&self, after: &str) -> impl Iterator<Item = (Scope, Epoch, LockDelay)> {
         let delayed = &self.rows.scopes.index.delayed;
         delayed
@@ -424,13 +427,13 @@ impl State {
         delays.copied().unwrap_or(0)
     }
 
-    /// The principal against whose limit a session's lock delays count.
+    /// Returns the principal against whose limit a session's lock delays count.
     pub(crate) fn delay_owner(&self, session: SessionKey) -> Option<Principal> {
         let owner = self.principal_of(session);
         owner.filter(|_| self.format() >= Format::FOURTH).cloned()
     }
 
-    /// The epoch that expired, if the scope is in its lock delay.
+    /// Returns the epoch that expired, if the scope is in its lock delay.
     #[must_use]
     pub fn delay(&self, scope: &Scope) -> Option<Epoch> {
         let row = self.rows.scopes.get(scope)?;

@@ -17,7 +17,8 @@ use crate::{
 /// The maximum number of live sessions. It bounds memory.
 pub const SESSIONS_MAX: usize = if cfg!(test) { TEST_BOUND } else { 1_000_000 };
 
-/// A session inside the machine: the log position of its open.
+/// Identifies a session within the state machine, by the log position of the command that opened
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct SessionKey {
     /// The log index.
@@ -250,7 +251,7 @@ pub(crate) struct SessionIndex {
     pub(crate) open_ids: OrdMap<(Option<Principal>, OpenId), SessionKey>,
     /// Live sessions, by the first bytes of their public hash.
     hashes: OrdSet<(u64, SessionKey)>,
-    /// The sessions that have ended, by how many grants and waits they have left.
+    /// The sessions that have ended, ordered by how many grants and waits they have left.
     ending: OrdSet<(u32, SessionKey)>,
     /// The sessions that have a task, by task and by whether they have ended.
     by_task: OrdSet<(TaskKey, bool, SessionKey)>,
@@ -323,7 +324,7 @@ impl State {
         all.filter(|(_, session)| session.ending.is_none())
     }
 
-    /// The sessions after `after`, including those that have ended and are not swept yet.
+    /// Returns the sessions after `after`, including those that have ended and are not swept yet.
     pub fn sessions_after(
         &self,
         after: Option<SessionKey>,
@@ -344,7 +345,8 @@ impl State {
         ended.any(|session| self.owned_by(session).grants > 0)
     }
 
-    /// The attempt that has ended this session, while it is being swept.
+    /// If a higher attempt has ended this session, returns that attempt's number. The number is
+    /// known only until the session's row has been swept away.
     pub(crate) fn replaced_by(&self, session: SessionKey) -> Option<AttemptNumber> {
         self.rows
             .sessions
@@ -392,7 +394,7 @@ impl State {
         session.filter(|session| session.open_id == id.open_id && session.ending.is_none())
     }
 
-    /// The holder and the full id of a session, live or not.
+    /// Returns the holder and the full id of a session, live or not.
     pub(crate) fn holder_of(&self, key: SessionKey) -> Option<(Holder, SessionId)> {
         let session = self.rows.sessions.get(&key)?;
         Some((session.holder.clone(), key.with(session.open_id)))

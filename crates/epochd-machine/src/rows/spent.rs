@@ -1,4 +1,5 @@
-//! Spent request ids: those whose grant or wait has ended. They make a late retry harmless.
+//! A request id is spent once its grant or wait has ended. This table remembers spent ids, so that
+//! a late retry is harmless.
 
 use epoch_core::{RequestId, Scope};
 
@@ -131,8 +132,8 @@ impl State {
         from.map_while(move |((key, request_id), _)| (*key == session).then_some(*request_id))
     }
 
-    /// Checks, while loading, that the session exists, and that no grant, wait or spent row has the
-    /// request id.
+    /// Checks, during loading, that the session exists, and that the request id is not yet used by
+    /// a grant, a wait or a row of spent ids.
     pub(crate) fn check_unused(
         &self,
         key: SessionKey,

@@ -81,8 +81,8 @@ impl State {
         self.rows.statements.values().map(|row| &*row.text)
     }
 
-    /// How far replicated time is ahead of real time, in milliseconds. For that long, a disk
-    /// rollback could repeat an epoch.
+    /// Returns how far replicated time is ahead of real time, in milliseconds. For that long, a
+    /// disk rollback could repeat an epoch.
     #[must_use]
     pub fn ahead_ms(&self, wall_ms: u64) -> u64 {
         self.now_ms.saturating_sub(wall_ms)

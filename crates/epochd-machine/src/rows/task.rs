@@ -105,8 +105,8 @@ impl TaskIndex {
         }
     }
 
-    /// The task to evict next: the oldest row of the principal that has the most rows. So a tenant
-    /// that creates many tasks evicts its own, and not those of smaller tenants.
+    /// Returns the task to evict next: the oldest row of the principal that has the most rows. So a
+    /// tenant that creates many tasks evicts its own, and not those of smaller tenants.
     fn next_to_evict(&self) -> Option<TaskKey> {
         let (_, largest) = self.by_count.last()?;
         let mut rows = self.by_owner.iter_from(|(owner, ..)| owner >= largest);
@@ -132,7 +132,7 @@ impl TableIndex<TaskRow> for TaskIndex {
 }
 
 impl State {
-    /// The highest attempt of a task, if one is known.
+    /// Returns the highest attempt of a task, if one is known.
     #[must_use]
     pub fn highest_attempt(&self, task: &TaskKey) -> Option<AttemptNumber> {
         match self.sessions_of_task(task).next() {
@@ -141,7 +141,7 @@ impl State {
         }
     }
 
-    /// When a task without sessions will be forgotten, in milliseconds since 1970.
+    /// Returns when a task without sessions will be forgotten, in milliseconds since 1970.
     #[must_use]
     pub fn task_kept_until_ms(&self, task: &TaskKey) -> Option<u64> {
         Some(self.rows.tasks.get(task)?.kept_until_ms)
@@ -158,8 +158,8 @@ impl State {
         self.rows.tasks.keys()
     }
 
-    /// Keeps the number of an attempt that has no session any more. Returns whether that has evicted
-    /// another task before its time.
+    /// Remembers the number of an attempt that has no session any more. Returns whether another
+    /// task had to be evicted for it before the end of that task's retention.
     pub(crate) fn remember_attempt(&mut self, task: TaskKey, attempt: &AttemptTerms) -> bool {
         if attempt.number == AttemptNumber::FIRST {
             return false;

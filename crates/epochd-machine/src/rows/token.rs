@@ -173,13 +173,13 @@ impl State {
         self.rows.tokens.len() < TOKENS_MAX && self.tokens(principal).count() < TOKENS_OF_ONE_MAX
     }
 
-    /// The token with this hash, even if it has expired.
+    /// Returns the token with this hash, even if it has expired.
     #[must_use]
     pub fn token(&self, hash: &TokenHash) -> Option<&Token> {
         self.rows.tokens.get(hash)
     }
 
-    /// The owner of a token that is valid at a time, in milliseconds since 1970.
+    /// Returns the owner of a token that is valid at a time, in milliseconds since 1970.
     #[must_use]
     pub fn principal_of_token(&self, hash: &TokenHash, now_ms: u64) -> Option<&Principal> {
         let token = self.rows.tokens.get(hash)?;

@@ -194,7 +194,8 @@ impl State {
             .unwrap_or(0)
     }
 
-    /// The scopes that begin with `prefix` and have a queue, in byte order, with its length.
+    /// Returns the scopes that begin with `prefix` and have a queue, in byte order, with its
+    /// length.
     pub fn queues<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Scope, usize)> {
         let lengths = &self.rows.waits.index.lengths;
         let lengths = lengths.iter_from(move |scope| scope.as_str() >= prefix);
@@ -202,7 +203,7 @@ impl State {
         lengths.map(|(scope, length)| (scope, *length))
     }
 
-    /// The request id under which a session waits for a scope.
+    /// Returns the request id under which a session waits for a scope.
     pub(crate) fn wait_for(&self, scope: &Scope, session: SessionKey) -> Option<RequestId> {
         self.rows
             .waits
@@ -223,7 +224,7 @@ impl State {
         from.map_while(move |((owner, id), key)| (*owner == session).then_some((*id, key)))
     }
 
-    /// The scope that a session waits for under a request id.
+    /// Returns the scope that a session waits for under a request id.
     #[must_use]
     pub fn wait(&self, session: SessionKey, request_id: RequestId) -> Option<Scope> {
         let key = self
@@ -235,7 +236,8 @@ impl State {
         Some(key.scope.clone())
     }
 
-    /// The waits after `after`, by session and request id, with their full durations.
+    /// Returns the waits that follow `after`, ordered by session and request id, each with its full
+    /// duration.
     pub fn waits_after(
         &self,
         after: Option<(SessionKey, RequestId)>,

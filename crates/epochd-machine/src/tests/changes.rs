@@ -1,11 +1,11 @@
-//! The record of changed rows. The random run checks that it is complete.
+//! These tests cover the tracking of changed rows. The random run checks that no change is missed.
 
 use super::consistent::consistent;
 use super::machine::TestMachine;
 use super::shadow::Shadow;
 use crate::{Row, RowChange, SPENT_IDS_KEPT, State};
 
-/// The kinds of the rows that changed since the last call, with `-` before a removed one.
+/// Returns the kinds of the rows that changed since the last call, with `-` before a removed one.
 fn changed(machine: &mut TestMachine) -> String {
     kinds(&mut machine.state)
 }

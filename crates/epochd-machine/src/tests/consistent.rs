@@ -78,7 +78,7 @@ fn totals(state: &State) -> CheckResult {
     Ok(())
 }
 
-/// The bounds that the loader does not check.
+/// Checks the bounds that the loader does not check.
 fn bounds(state: &State) -> CheckResult {
     let counts = state.counts();
     let within = counts.sessions <= SESSIONS_MAX

@@ -1,4 +1,5 @@
-//! Fixed values, and the checks that every kind of row and command runs on its stored form.
+//! This file has fixed test values, and the checks of the stored form that the tests of every kind
+//! of row and command call.
 //!
 //! The expected bytes and hashes are those of format 1. If such a test fails, the change breaks
 //! stored data and mixed clusters: undo it, do not update the test.
@@ -86,7 +87,8 @@ pub(crate) fn key_offer() -> Arc<KeyOffer> {
     Arc::new(signing(2).offer(CLUSTER, INCARNATION, 3, None).unwrap())
 }
 
-/// Nodes 1 and 2 with the keys of their numbers, signed by the keys of `signers`.
+/// Builds a bundle in which node 1 has key 1 and node 2 has key 2. The keys numbered in `signers`
+/// sign it.
 pub(crate) fn bundle(sequence: u64, signers: &[u8]) -> Arc<SignedBundle> {
     let issued_at_s = NOW_MS / 1_000;
     let lifetime_s = 30 * 86_400;
@@ -121,7 +123,7 @@ pub(crate) fn batch_of(command: impl Into<Command>) -> Batch {
     }
 }
 
-/// Hexadecimal. Long values, which hold signed texts, are shown as their SHA-256.
+/// Formats bytes as hexadecimal. Long values, which hold signed texts, are shown as their SHA-256.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     if bytes.len() > 200 {
         return format!("sha256:{}", hex(&epoch_core::PayloadDigest::of(bytes).0));
@@ -133,7 +135,8 @@ pub(crate) fn hash_of(row: &AnyRow) -> u128 {
     RowHasher::digest(CLUSTER, |hasher| row.hash(hasher))
 }
 
-/// The bytes with one of them changed, in each of several ways.
+/// Yields corrupted copies of `bytes`. Each copy has one bit flipped, and each byte is corrupted in
+/// three ways.
 fn corruptions(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let changes = (0..bytes.len()).flat_map(|at| [(at, 1), (at, 2), (at, 0x80)]);
     changes.map(|(at, bit)| {
@@ -143,8 +146,8 @@ fn corruptions(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// Checks a row's stored bytes, key and hash; that cut or extended bytes are refused; and that every
-/// stored field is part of the hash.
+/// Checks a row's stored bytes, key and hash. Also checks that truncated or extended bytes are
+/// refused, and that every stored field is part of the hash.
 #[track_caller]
 pub(crate) fn assert_row(row: &AnyRow, stored: &str, key: &str, hash: &str) {
     let bytes = row.encode();

@@ -1,4 +1,5 @@
-//! Signing keys, named by small numbers, and the texts that they sign.
+//! These helpers make signing keys, which tests name by small numbers, and the texts that the keys
+//! sign.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -74,7 +75,7 @@ pub(super) fn signed(bundle: &Bundle, signers: &[u8]) -> Arc<SignedBundle> {
     Arc::new(SignedBundle::from_parts(payload.clone(), signatures.collect()).unwrap())
 }
 
-/// Keys that may sign at once, from (node, key number).
+/// Makes bundle keys that may sign at once. Each pair gives a node and the number of its key.
 pub(super) fn old_keys(keys: &[(NodeId, u8)]) -> Vec<BundleKey> {
     let keys = keys.iter();
     keys.map(|(node, number)| bundle_key(*node, *number, 0))
@@ -110,7 +111,7 @@ pub(super) fn statement(
     signing(signer).sign_statement(&statement).unwrap().into()
 }
 
-/// A verifier that knows only the root key must accept the chain up to the newest bundle.
+/// Checks that a verifier that knows only the root key accepts the chain up to the newest bundle.
 pub(super) fn check_chain(state: &State) -> CheckResult {
     let Some(newest) = state.bundle() else {
         return Ok(());
@@ -133,7 +134,7 @@ impl TestMachine {
         outcome
     }
 
-    /// Bundle 1: nodes 1 to 3 with keys 1 to 3, which sign at once.
+    /// Builds bundle 1, in which nodes 1 to 3 have keys 1 to 3. The keys may sign at once.
     pub(super) fn first_bundle(&mut self) -> Arc<SignedBundle> {
         let keys = old_keys(&[(1, 1), (2, 2), (3, 3)]);
         let bundle = Bundle::new(terms(&self.state, 1, NOW_S), keys).unwrap();
@@ -164,7 +165,7 @@ impl TestMachine {
         self.put_bundle(signed(&due, signers))
     }
 
-    /// A successor of the newest bundle, issued now, whether or not one is due.
+    /// Returns a successor of the newest bundle, issued now, whether or not one is due.
     pub(super) fn next(&self, keys: Vec<BundleKey>) -> Bundle {
         let current = self.state.bundle().unwrap().bundle();
         current.next(self.now_s(), keys).unwrap()

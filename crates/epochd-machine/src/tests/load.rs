@@ -1,4 +1,4 @@
-//! Stored rows make the state that was stored, or are refused.
+//! These tests check that stored rows either load as the state that was stored, or are refused.
 
 use epoch_core::{Holder, KeyId, OpenId};
 use uuid::Uuid;
@@ -28,7 +28,8 @@ pub(super) fn reloaded(state: &State) -> Result<State, LoadError> {
     loader.finish()
 }
 
-/// A kind's sample row, after `change` has run with `pattern` bound to it.
+/// Takes the sample row of a kind, binds `pattern` to it, runs `change`, and yields the changed
+/// row.
 macro_rules! sample {
     ($kind:ident) => {
         rows::$kind::tests::sample()
@@ -78,7 +79,7 @@ fn consistent_rows() -> Vec<AnyRow> {
     ]
 }
 
-/// Loads rows under a header that counts them, and has the hash of the empty state.
+/// Loads `rows` under a header that has the correct row counts, but the hash of the empty state.
 fn load(rows: Vec<AnyRow>) -> Result<State, LoadError> {
     let mut head: proto::SnapshotHead = crate::decode_whole(&StateHeader::encode(&empty_state()))?;
     let count = |kind| rows.iter().filter(|row| row.key_bytes()[0] == kind).count() as u64;
@@ -98,7 +99,7 @@ fn load(rows: Vec<AnyRow>) -> Result<State, LoadError> {
     loader.finish()
 }
 
-/// Why the consistent rows are refused once `added` join them.
+/// Adds the rows `added` to the consistent rows, and returns the error with which loading fails.
 fn refusal(added: impl IntoIterator<Item = AnyRow>) -> String {
     let mut rows = consistent_rows();
     rows.extend(added);
@@ -211,7 +212,7 @@ fn a_key_or_request_id_that_is_there_twice_is_refused() {
         vec![other_scope(), wait("z", 4, 0, 1)],
         vec![other_scope(), wait("z", 3, 1, 5)],
     ]);
-    // Two grants with the same request id, with thousands of rows between them.
+    // In this case two grants have the same request id, and thousands of rows lie between them.
     cases.push(
         (10..4_900)
             .chain([11])

@@ -1,4 +1,5 @@
-//! A state machine that a test drives one log entry at a time, and builders for its inputs.
+//! This file has a state machine that a test drives one log entry at a time, and builders for its
+//! inputs.
 
 use epoch_core::{ClusterId, Epoch, Holder, Incarnation, OpenId, RequestId, SessionId};
 use uuid::Uuid;

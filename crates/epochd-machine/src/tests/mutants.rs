@@ -1,4 +1,4 @@
-//! Bugs planted around `apply`. The random run must find each one, with the expected check.
+//! These tests plant bugs around `apply`. The random run must find each bug, by the expected check.
 
 mod bugs;
 
@@ -72,8 +72,9 @@ fn assert_found(
     assert!(checks.iter().any(|check| why.starts_with(check)), "{why}");
 }
 
-/// One test for each row: the bug, the workload and first seed, and the checks that may find it.
-/// The seed only shortens the search for a bug that shows rarely; a passing test prints it.
+/// Generates one test for each row of a table. A row gives the bug, the workload and first seed,
+/// and the checks that may find the bug. The seed only shortens the search for a bug that shows
+/// rarely; a passing test prints it.
 macro_rules! mutants {
     ($($bug:ident: $workload:ident, $seed:literal, $checks:expr;)*) => {$(
         #[test]
@@ -123,7 +124,7 @@ mutants! {
     loses_the_start_of_the_chain: OPERATORS, 8, ["trust", "state"];
 }
 
-/// For each pattern, a function that tests for it.
+/// Generates, for each pattern, a function that tests whether a value matches it.
 macro_rules! matchers {
     ($($pattern:pat $(if $guard:expr)?),* $(,)?) => {
         &[$(|value| matches!(value, $pattern $(if $guard)?)),*]
@@ -187,7 +188,7 @@ fn assert_found_after_each_change(check: &str, forget: fn(&mut State, &State)) {
             kind(command) && changed(outcome)
         });
     }
-    // A refused operator's command changes only the audit log.
+    // When an operator's command is refused, only the audit log changes.
     plant(Workload::OPERATORS, &|_, outcome| {
         *outcome == Outcome::Refused(CommandError::FirstOperator)
     });

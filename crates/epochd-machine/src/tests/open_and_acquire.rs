@@ -1,4 +1,4 @@
-//! One command that opens a session and acquires a scope.
+//! These tests cover the command that both opens a session and acquires a scope.
 
 use epoch_core::{Holder, OpenId, RequestId, SessionId};
 use uuid::Uuid;

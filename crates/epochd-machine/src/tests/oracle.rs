@@ -1,5 +1,5 @@
-//! An independent check of each log entry. Small models follow the commands, outcomes and events by
-//! rules of their own, and must arrive at what the state holds.
+//! The oracle checks each log entry independently of the state machine. Small models process the
+//! commands, outcomes and events by their own rules, and their results must match the real state.
 
 mod events;
 mod permissions;
@@ -79,14 +79,14 @@ impl Oracle {
     }
 }
 
-/// A batch of refusals and retries leaves the state as an empty batch would, except for the audit
-/// records.
+/// Checks that a batch of only refusals and retries leaves the state as an empty batch would,
+/// except for the audit records.
 fn no_ops_change_nothing(step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResult {
     let Transition { batch, events, .. } = *step;
     // A new wait has the same outcome as its retry, but comes with an event.
     let began_wait = step.outcomes.contains(&Outcome::Waiting) && !events.is_empty();
-    // A change of permissions has an effect even when it is repeated: it cancels the forbidden
-    // waits that an earlier entry has left over.
+    // A change of permissions has an effect even when it is repeated: it cancels any waits that are
+    // no longer permitted, but that an earlier entry did not get to cancel.
     let is_leftover = |event: &StateEvent| match event {
         StateEvent::WaitEnded { scope, session, .. } => {
             !step.before.session_may_acquire(*session, scope)

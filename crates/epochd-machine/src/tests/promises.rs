@@ -1,4 +1,5 @@
-//! The random run on the real state machine. `scripts/test soak` runs it for longer.
+//! This test drives the real state machine with random commands. `scripts/test soak` runs it for
+//! longer.
 
 use super::random::Workload;
 use super::run::{RandomRun, RareEvents};
@@ -8,7 +9,8 @@ use crate::apply;
 const STEPS_DEFAULT: u64 = 6 * STEPS_PER_RUN;
 const STEPS_PER_RUN: u64 = 2_000;
 
-/// The least number of each rare event in a million steps. A run without them proves little.
+/// Each rare event must happen at least this often in a million steps. A run without these events
+/// proves little.
 const RARE_EVENTS_MIN: [(&str, u64); 6] = [
     ("entries that leave a session half ended", 10_000),
     ("foreign batches", 10_000),

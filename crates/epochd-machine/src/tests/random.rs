@@ -51,11 +51,12 @@ impl Random {
     }
 }
 
-/// The mix of commands in a run. A value `n` makes one command in `n` of that kind. The rest are
-/// clients' commands.
+/// The mix of commands in a run. If a field has the value `n`, one command in `n` is of that
+/// field's kind. The rest are clients' commands.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Workload {
-    /// Permissions, tokens and limits. Without these, sessions have no principal.
+    /// How often a command changes permissions, tokens or limits. With `None`, sessions have no
+    /// principal.
     access: Option<u64>,
     /// Bundles, keys and statements.
     trust: Option<u64>,
@@ -245,7 +246,7 @@ impl CommandSource {
         }
     }
 
-    /// Usually a fresh id, sometimes one that any session has used.
+    /// Picks a request id. It is usually fresh, but sometimes some session has already used it.
     fn request_id(&mut self, random: &mut Random) -> RequestId {
         if !random.one_in(5) {
             self.request_ids += 1;
@@ -324,7 +325,7 @@ impl CommandSource {
         Command::EndDelay(EndDelay { scope, epoch })
     }
 
-    /// Usually a recent grant, sometimes with the wrong session or epoch.
+    /// Picks a grant. It is usually a recent one, but sometimes has the wrong session or epoch.
     fn grant(&mut self, random: &mut Random) -> BelievedGrant {
         let recent = self.believed.len().saturating_sub(8);
         let all = if random.one_in(3) {
@@ -401,7 +402,8 @@ impl CommandSource {
         })
     }
 
-    /// Usually the holder is named after the principal, as it must be.
+    /// Makes an Open command. Usually its holder is named after the principal, as the rules
+    /// require.
     fn open(&mut self, random: &mut Random) -> Command {
         let holder = ["agent-a", "agent-b"][usize::from(random.one_in(10))];
         let principal = match random.below(20) {
@@ -466,7 +468,7 @@ fn wait(random: &mut Random) -> Wait {
     Wait::from_ms(ms).unwrap()
 }
 
-/// Usually the principal that may operate.
+/// Picks the sender of an operator's command. It is usually the principal that may operate.
 fn operator(random: &mut Random) -> Option<Principal> {
     let name = match random.below(20) {
         0 => None,

@@ -1,4 +1,5 @@
-//! Reads whose details a script does not show: pages, positions and permission checks.
+//! These tests cover the details of reads that a scenario script does not show: pages, positions
+//! and permission checks.
 
 use epoch_core::{Position, Scope, SessionId};
 

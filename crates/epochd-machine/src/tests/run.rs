@@ -32,7 +32,7 @@ pub(super) struct RandomRun<'a> {
     wall_ms: u64,
     /// Whether the leader trusts its clock.
     knows_time: bool,
-    /// Whether a batch has carried the time since the leader began to trust it.
+    /// Whether any batch has carried the time since the leader began to trust its clock.
     time_is_logged: bool,
     /// The highest replicated time, across rollbacks.
     now_ms_max: u64,
@@ -147,7 +147,7 @@ impl<'a> RandomRun<'a> {
         self.leadership = Leadership { term, node };
     }
 
-    /// The next log entry, with up to four pending commands and the times they were sent.
+    /// Returns the next log entry, with up to four pending commands and the times they were sent.
     fn next_entry(&mut self) -> (EntryId, Batch, Vec<u64>) {
         self.index += 1;
         let leadership = self.leadership;
@@ -162,7 +162,7 @@ impl<'a> RandomRun<'a> {
         (EntryId { leadership, index }, batch, sent)
     }
 
-    /// A batch that another leader stamped has no effect, and its callers retry.
+    /// Checks that a batch that another leader stamped has no effect. Its callers then retry.
     fn foreign_batch(&mut self) -> CheckResult {
         let (entry, mut batch, sent) = self.next_entry();
         batch.leadership.node += 1;
@@ -261,8 +261,8 @@ impl<'a> RandomRun<'a> {
         // the clock past them.
         let later = self.now_ms_max.max(self.recording.highest_epoch_ms()) + 1;
         self.wall_ms = self.wall_ms.max(later);
-        // Like a new leader, start with an empty batch. If it has no time, nothing is granted
-        // until a batch has one.
+        // Start with an empty batch, as a new leader does. If that batch carries no time, nothing
+        // is granted until a later batch does.
         self.knows_time = self.random.one_in(2);
         let pending = std::mem::take(&mut self.pending);
         self.batch()?;
@@ -270,8 +270,8 @@ impl<'a> RandomRun<'a> {
         Ok(())
     }
 
-    /// Continues with a state loaded from rows, so that a difference that `==` misses causes a
-    /// failure later.
+    /// Replaces the state by a copy that is loaded from its stored rows. If the copy differs in a
+    /// way that `==` misses, a later check then fails.
     fn reload(&mut self) -> CheckResult {
         let loaded = named("reload", reloaded(&self.state))?;
         let same = loaded == self.state && loaded.hash() == self.state.hash();

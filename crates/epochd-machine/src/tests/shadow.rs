@@ -1,4 +1,5 @@
-//! What the state cache would hold: stored rows that are updated from the recorded changes alone.
+//! This file imitates the state cache. It holds stored rows, and updates them from the recorded
+//! changes alone.
 
 use std::collections::BTreeMap;
 

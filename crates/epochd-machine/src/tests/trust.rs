@@ -1,4 +1,5 @@
-//! Bundles, offers and statements that a script cannot build, and states that no command reaches.
+//! These tests cover bundles, offers and statements that a scenario script cannot build, and states
+//! that no command can produce.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::{Command, CommandError, Outcome, RETIRED_KEPT};
 const BUNDLE_INVALID: Outcome = Outcome::Refused(CommandError::BundleInvalid);
 const OTHER: Uuid = Uuid::from_u128(9);
 
-/// The keys of the first bundle, and more.
+/// Returns the keys of the first bundle, followed by `more`.
 fn first_keys_and(more: impl IntoIterator<Item = BundleKey>) -> Vec<BundleKey> {
     let first = old_keys(&[(1, 1), (2, 2), (3, 3)]);
     first.into_iter().chain(more).collect()

@@ -14,8 +14,8 @@ use stateright::{Model, Property};
 use crate::machine::EpochSource;
 use crate::rule::SafetyRule;
 
-/// How long a node takes no part in Raft after its start (the "quiet second"), in ticks of half a
-/// second.
+/// After its start, a node takes no part in Raft for this long (the "quiet second"). The unit is
+/// ticks of half a second.
 const QUIET: u64 = 2;
 /// How many ticks a leader keeps sending after its last acknowledgement. The real limit, 900 ms, is
 /// between one tick and two.
@@ -106,7 +106,7 @@ struct ModelNode {
     leading: Option<u64>,
 }
 
-/// One acquire, in a batch of its own. The scope is free again at the end of it.
+/// One acquire, in a batch of its own. The scope is free again at the end of that batch.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct ProposedAcquire {
     leadership: Leadership,
@@ -131,7 +131,8 @@ pub(crate) enum ClusterStep {
     DelayAppend {
         leader: usize,
     },
-    /// `acknowledged`: whether the reply reaches the leader.
+    /// The append that is in flight arrives at node `to`. `acknowledged` says whether the reply
+    /// reaches the leader.
     ArriveAppend {
         to: usize,
         acknowledged: bool,
@@ -187,7 +188,8 @@ impl ClusterModel {
             if !self.may_speak(state, node) && self.has(SafetyRule::StepDown) {
                 state.nodes[node].leading = None;
             }
-            // Clear a deadline that has passed, which would only make equal states differ.
+            // Clear a deadline that has passed. Otherwise states that behave the same would compare
+            // as different.
             if state.nodes[node].quiet_until <= state.tick {
                 state.nodes[node].quiet_until = 0;
             }
@@ -262,7 +264,8 @@ impl ClusterState {
         (last.map(|acquire| acquire.leadership), log.len())
     }
 
-    /// A leader's log reaches a node, which refuses it if it knows of a later leadership.
+    /// Delivers a leader's log to a node. The node refuses the log if it knows of a later
+    /// leadership.
     fn append(&mut self, to: usize, append: &SentAppend) -> Option<()> {
         let SentAppend {
             leadership, log, ..
@@ -382,8 +385,8 @@ impl Model for ClusterModel {
                     to,
                     acknowledged: false,
                 });
-                // Deliver only in a later tick: within the same tick it would be the same as an
-                // append without delay.
+                // Deliver the append only in a later tick. Delivery within the same tick would be
+                // the same as an append without delay.
                 if append.sent < state.tick {
                     actions.push(ClusterStep::ArriveAppend {
                         to,
@@ -472,7 +475,8 @@ impl Model for ClusterModel {
             ClusterStep::DelayVote { node, voter } => {
                 state.late_votes += 1;
                 let vote = state.vote(node, voter);
-                // With the rule, a vote must arrive within one tick, so a delayed vote is lost.
+                // If the rule `VoteLimit` is in force, a vote must arrive within one tick, so a
+                // delayed vote is lost.
                 state.delayed_vote = (!self.has(SafetyRule::VoteLimit)).then_some(vote);
             }
             ClusterStep::ArriveVote => {

@@ -99,10 +99,12 @@ pub(crate) struct ForgettingState {
     guard_clock: u64,
     fence: Option<ModelGrant>,
     floor: ModelFloor,
-    /// The value to which a second transaction has yet to raise the floor.
+    /// The value to which a second transaction will raise the floor, if that transaction has not
+    /// run yet.
     floor_due: ModelFloor,
-    /// A request whose certificate has been verified, and a floor. The floor is set only with the
-    /// flaw `ReadBeforeInsert`, which reads it too early, at the time of that verification.
+    /// A request whose certificate has been verified, and the floor that the request has read. The
+    /// floor is set only with the flaw `ReadBeforeInsert`, in which the guard reads the floor too
+    /// early: when it verifies the certificate.
     request: Option<(ModelCertificate, ModelFloor)>,
     /// The newest grant that the guard has ever accepted.
     newest: Option<ModelGrant>,
@@ -158,8 +160,8 @@ impl ForgettingModel {
         })
     }
 
-    /// The request's transaction. It is one step, because the fence's row is locked from the insert
-    /// on. `None` if it is refused.
+    /// Runs the request's transaction. That is a single step, because the fence's row is locked
+    /// from the insert on. Returns `None` if the request is refused.
     fn commit(&self, state: &mut ForgettingState, writes: bool) -> Option<()> {
         let (ModelCertificate { grant, issued }, early_floor) = state.request.take()?;
         let floor = match self.has(ForgettingFlaw::ReadBeforeInsert) {

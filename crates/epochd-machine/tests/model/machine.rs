@@ -21,7 +21,7 @@ pub(crate) struct EpochSource {
 }
 
 impl EpochSource {
-    /// The epoch of the last entry, in a log whose entries carry these times.
+    /// Returns the epoch of the last entry, in a log whose entries carry these times.
     pub(crate) fn epoch(&self, walls: &[u64]) -> u64 {
         let mut known = self.known.lock();
         if let Some(epoch) = known.get(walls) {
@@ -33,7 +33,7 @@ impl EpochSource {
     }
 }
 
-/// An epoch as its time and a count: 5+1 is the first epoch of millisecond 5.
+/// Formats an epoch as its time and a count. For example, 5+1 is the first epoch of millisecond 5.
 pub(crate) fn notation(epoch: u64) -> String {
     format!("{}+{}", epoch >> 10, epoch % (1 << 10))
 }

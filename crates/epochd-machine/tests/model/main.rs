@@ -98,7 +98,8 @@ fn forgetting(flaw: Option<ForgettingFlaw>) -> ForgettingModel {
     }
 }
 
-/// The promise that is broken without a rule, and how.
+/// Checks a model without `rule`. Returns the name of the promise that then breaks, and the
+/// checker's result.
 fn without(rule: SafetyRule) -> (&'static str, Exploration) {
     let removed = Some(rule);
     match rule {

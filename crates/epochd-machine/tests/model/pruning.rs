@@ -45,11 +45,12 @@ struct ModelDocument {
     /// The document's epoch; 0 in a placeholder.
     epoch: u8,
     is_written: bool,
-    /// Who stored the document, and after how many prunes. That makes each version unique.
+    /// Identifies this version of the document, by who stored it and by how many prunes had
+    /// happened before.
     version: (usize, u8),
 }
 
-/// How far a request or a prune is, and what it has read.
+/// Records how far a request or a prune has progressed, and what it has read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 enum ModelProgress {
     #[default]

@@ -118,7 +118,7 @@ fn certificate_of(incarnation: usize, granted: ModelGrant) -> Certificate {
 }
 
 impl RestoreModel {
-    /// How far the checker looks.
+    /// Describes the bounds of the checker's search.
     pub(crate) fn bounds(&self) -> String {
         let restores = AHEAD.len() - 1;
         format!(
@@ -156,7 +156,8 @@ impl RestoreModel {
         decision.verdict == Verdict::Admit
     }
 
-    /// Whether the guard's fence is at the grant afterwards.
+    /// Sends a barrier for the grant. Returns whether the guard's fence is at that grant
+    /// afterwards.
     fn barrier(&self, state: &mut RestoreState, granted: ModelGrant) -> bool {
         let fence = state.fence.map(|fence| self.certificate(fence));
         let fence = fence.as_ref().map(Certificate::fence);
@@ -176,7 +177,8 @@ impl Model for RestoreModel {
     type Action = RestoreStep;
 
     fn init_states(&self) -> Vec<RestoreState> {
-        // The backup has an epoch that was granted twice, which can happen (`ClusterModel::retries`).
+        // Start from a backup in which one epoch was granted to two holders.
+        // `ClusterModel::retries` shows that this can happen.
         let given = |holder| ModelGrant {
             cluster: 0,
             epoch: self.machine.epoch(&[0]),

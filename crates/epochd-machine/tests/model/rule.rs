@@ -1,4 +1,5 @@
-//! The safety rules that are removed one at a time, with their text for the document.
+//! This file lists the safety rules that the tests remove one at a time, with the text that
+//! describes each rule in the generated document.
 
 /// One rule of the design.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -66,7 +66,7 @@ pub(crate) enum LeaseStep {
 }
 
 impl SessionModel {
-    /// How far the checker looks.
+    /// Describes the bounds of the checker's search.
     pub(crate) fn bounds(&self) -> String {
         format!("ticks {}, terms {}", self.ticks, self.terms)
     }
@@ -77,8 +77,8 @@ fn place(leadership: Leadership) -> usize {
     usize::try_from(leadership.node).unwrap() - 1
 }
 
-/// Whether an Expire ends the session, in a batch that was made under one leadership and written
-/// to the log under another.
+/// Whether an Expire ends the session if its batch was made under the leadership `made`, and
+/// written to the log under the leadership `written`.
 fn takes_effect(made: Leadership, written: Leadership) -> bool {
     let mut state = machine::state();
     let mut applied = |index, made, written, command| {
@@ -155,7 +155,8 @@ impl Model for SessionModel {
         match action {
             LeaseStep::Tick => state.tick += 1,
             LeaseStep::KeepAlive => {
-                // The leadership check: only the node that a quorum follows acknowledges.
+                // This models the leadership check: a keepalive is acknowledged only by the node
+                // that a quorum follows.
                 let lease = state.leases[place(state.leader)].as_mut()?;
                 if lease.expiring {
                     return None;

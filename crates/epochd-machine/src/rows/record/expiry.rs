@@ -1,4 +1,4 @@
-//! When records and their intents end, and the removal of their rows.
+//! This file decides when records and their intents expire, and removes their rows.
 //!
 //! **Invariant: each lookup decides whether a record has expired.** The record's row is removed
 //! later, in bounded batches. The time of that removal affects no outcome, except whether a size
@@ -106,8 +106,8 @@ impl State {
         !is_kept && self.format() >= Format::FOURTH
     }
 
-    /// Lets the grant reissued at `epoch` keep an expired record that the old grant was keeping.
-    /// Call it before the reissue.
+    /// If the current grant is keeping an expired record alive, lets the reissued grant `epoch`
+    /// keep it alive too. Call this before the reissue.
     pub(crate) fn keep_record_for(&mut self, scope: &Scope, epoch: Epoch) {
         let has_ended = |record: &&ScopeRecord| {
             let end_ms = record.end_ms();
@@ -121,7 +121,7 @@ impl State {
         }
     }
 
-    /// The earliest time at which a record is due for removal.
+    /// Returns the earliest time at which a record is due for removal.
     #[must_use]
     pub fn record_removal_due_ms(&self) -> Option<u64> {
         let (due_ms, _) = self.rows.records.index.due.first()?;

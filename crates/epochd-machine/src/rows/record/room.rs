@@ -1,4 +1,4 @@
-//! How much room records take, and how much each principal has.
+//! This file accounts for the room that records take, and computes each principal's limit.
 //!
 //! An owner that has no explicit limit may use half of the room that all other owners leave free.
 //! So no tenant can fill the cluster, and a sole tenant can still use 256 MiB, which was the
@@ -12,8 +12,8 @@ use crate::{CommandError, Format, State, epoch_rule};
 
 const EARLIER_BYTES_MAX: usize = if cfg!(test) { 1 << 16 } else { 256 << 20 };
 
-/// The most bytes of all records, with their scopes and intents: 512 MiB, or 256 MiB before format
-/// 4.
+/// Returns the size limit of all records together, including their scopes and intents. It is 512
+/// MiB, or 256 MiB before format 4.
 #[must_use]
 pub fn record_bytes_max(format: Format) -> usize {
     match format >= Format::FOURTH {
@@ -83,7 +83,7 @@ impl State {
         self.rows.records.index.by_owner.keys()
     }
 
-    /// The bytes that an owner's records may take now, from format 4 on.
+    /// Returns the bytes that an owner's records may take now, from format 4 on.
     #[must_use]
     pub fn record_limit(&self, owner: &Option<Principal>) -> usize {
         let left = self.left_by_others(owner);

@@ -1,4 +1,4 @@
-//! Sessions, grants, queues and lock delays, rebuilt from events alone.
+//! This model rebuilds sessions, grants, queues and lock delays from events alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 

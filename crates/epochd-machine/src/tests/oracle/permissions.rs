@@ -1,4 +1,5 @@
-//! Permissions and sessions' principals, rebuilt from commands and outcomes, to predict denials.
+//! This model rebuilds the permissions and each session's principal from commands and outcomes, and
+//! predicts which commands are denied.
 
 use std::collections::BTreeMap;
 
@@ -182,7 +183,7 @@ impl PermissionModel {
     }
 }
 
-/// The caller, if the command needs the permission to operate.
+/// Returns the caller, if the command needs the permission to operate.
 pub(super) fn operator(command: &Command) -> Option<&Option<Principal>> {
     match command {
         Command::GrantPermission(GrantPermission { by, .. })

@@ -1,4 +1,4 @@
-//! Records, rebuilt from the outcomes of writes.
+//! This model rebuilds the records from the outcomes of writes.
 //!
 //! The model has only what a caller can observe. It drops a record the moment that it expires, so it
 //! also shows that nothing depends on when the state machine removes the row.
@@ -237,7 +237,8 @@ fn has_grant(step: &Transition<'_>, WriteRecord { scope, epoch, .. }: &WriteReco
     was_held || in_this_entry
 }
 
-/// Whether the entry removed a row that its owner has no room for.
+/// Whether the log entry removed the scope's record, and keeping that record would have put its
+/// owner above its limit.
 fn has_made_room(step: &Transition<'_>, scope: &Scope) -> bool {
     let after = step.after;
     let row = step.before.rows.records.get(scope);

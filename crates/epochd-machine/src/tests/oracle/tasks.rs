@@ -1,4 +1,4 @@
-//! Which attempts may open a session, and whose sessions that ends.
+//! This model checks which attempts may open a session, and which sessions such an open ends.
 
 use std::collections::BTreeMap;
 

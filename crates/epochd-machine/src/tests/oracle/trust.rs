@@ -1,5 +1,5 @@
-//! The trust bundle and key offers, rebuilt from commands and outcomes, to check how each key
-//! enters and leaves.
+//! This model rebuilds the trust bundle and the key offers from commands and outcomes. It checks
+//! how each key enters and leaves the bundle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,9 +18,9 @@ pub(super) struct TrustModel {
     chain: Vec<Bundle>,
     /// Keys that were retired or have left the bundle. The state remembers only some of them.
     gone: BTreeSet<KeyId>,
-    /// Keys of removed nodes, and until when they verify.
+    /// The keys of removed nodes, each with the time until which it still verifies certificates.
     leaving: BTreeMap<KeyId, u64>,
-    /// Nodes with a requested rotation that have not offered a key for it yet.
+    /// The nodes that were asked to rotate their key, and have not offered a new key yet.
     requested: BTreeSet<NodeId>,
     /// Offers that may enter the next bundle.
     endorsed: BTreeMap<NodeId, KeyId>,
@@ -87,8 +87,8 @@ impl TrustModel {
                 self.leaving.remove(kid);
                 self.endorsed.retain(|_, offered| offered != kid);
                 self.unendorsed.retain(|_, offered| offered != kid);
-                // Check the signers only if this command has just retired a key of the bundle,
-                // because no other retirement reduces their number.
+                // Check that enough signers remain only if this command has just retired a key of
+                // the bundle. Retiring any other key cannot reduce the number of signers.
                 let bundle = self.bundle.as_ref();
                 if *retired && bundle.is_some_and(|bundle| bundle.find(*kid).is_some()) {
                     self.can_sign(now_s)?;

@@ -1,4 +1,5 @@
-//! Random bundles, offers and statements: valid ones, and what a thief of some keys could send.
+//! This file makes random bundles, offers and statements. Some are valid, and others are what an
+//! attacker with a few stolen keys could send.
 
 use std::sync::Arc;
 
@@ -63,7 +64,7 @@ fn number(random: &mut Random, node: NodeId) -> u8 {
     u8::try_from(number).unwrap()
 }
 
-/// Usually a key in the bundle.
+/// Picks a key number, usually that of a key in the bundle.
 fn known(random: &mut Random, newest: &Bundle) -> u8 {
     match random.of(newest.keys()) {
         Some(key) if !random.one_in(4) => number_of(key.key.id()),
@@ -90,7 +91,8 @@ fn first(random: &mut Random, state: &State, now_s: u64) -> Arc<SignedBundle> {
     signed(&bundle, &[signer])
 }
 
-/// Usually the due bundle, signed by a majority. Sometimes it has an extra key or too few signers.
+/// Makes the next bundle. Usually that is the due bundle, signed by a majority. Sometimes it has an
+/// extra key or too few signers.
 fn next(random: &mut Random, state: &State, newest: &Bundle, now_s: u64) -> Arc<SignedBundle> {
     let usual = || newest.next(now_s, newest.keys().to_vec()).ok();
     let mut bundle = state.due_bundle(now_s).or_else(usual);
@@ -113,7 +115,7 @@ fn next(random: &mut Random, state: &State, newest: &Bundle, now_s: u64) -> Arc<
     signed(&bundle, &signers)
 }
 
-/// A bundle signed by the root key, which may drop one current key and add one.
+/// Makes a bundle that the root key signs. The bundle may drop one current key and add a new one.
 fn by_root(random: &mut Random, newest: &Bundle, now_s: u64) -> Arc<SignedBundle> {
     let mut keys: Vec<BundleKey> = newest.keys().to_vec();
     if keys.len() > 2 && random.one_in(2) {
@@ -128,7 +130,7 @@ fn by_root(random: &mut Random, newest: &Bundle, now_s: u64) -> Arc<SignedBundle
     signed(&next.unwrap_or_else(|| newest.clone()), &[ROOT])
 }
 
-/// Usually endorsed by a key of the same node.
+/// Makes an offer of a key. Usually another key of the same node endorses the offer.
 fn offered(random: &mut Random, state: &State, newest: &Bundle) -> Command {
     let node = 1 + random.below(5);
     let number = number(random, 1 + (node - 1) % 4);

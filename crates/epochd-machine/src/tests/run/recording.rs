@@ -1,4 +1,4 @@
-//! The records of a random run, for the promise checkers.
+//! This file records what happens in a random run, as input for the checkers of the promises.
 
 use std::collections::BTreeMap;
 
@@ -85,7 +85,8 @@ impl RunRecording {
     fn epoch_applied(&mut self, state: &State, event: &GrantEvent) {
         let session = match (event.kind, &event.who) {
             (GrantEventKind::Granted | GrantEventKind::Transferred, Some((_, session))) => *session,
-            // Record the epoch that a revoke uses up as granted to a session that cannot exist.
+            // A revoke uses up an epoch. Record that epoch as if it was granted to a session that
+            // cannot exist.
             (GrantEventKind::Revoked, _) => SessionId {
                 open_id: OpenId(Uuid::max()),
                 index: event.cursor.index,
@@ -100,7 +101,8 @@ impl RunRecording {
             session: session.hash(),
             request_id: event.request_id,
         };
-        // The position of a grant that ended in the same entry is no longer known.
+        // If the grant has already ended within the same entry, the state no longer has its log
+        // position.
         let current = state.held(&grant.scope);
         if let Some(IssuedGrant { position, .. }) =
             current.filter(|issued| issued.epoch == grant.epoch)
@@ -144,7 +146,7 @@ impl RunRecording {
         self.answered.push(answer);
     }
 
-    /// The time part of the highest epoch, across rollbacks.
+    /// Returns the time part of the highest epoch, across rollbacks.
     pub(super) fn highest_epoch_ms(&self) -> u64 {
         let epochs = self.applied.iter().map(|record| record.grant.epoch.get());
         epochs.max().unwrap_or(0) >> 10

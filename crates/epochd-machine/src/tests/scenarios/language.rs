@@ -360,7 +360,8 @@ pub(super) fn byte(word: &str) -> CheckResult<u8> {
     u8::try_from(number(word)?).map_err(text)
 }
 
-/// Literal text, or `4096xZ` for 4,096 times Z.
+/// Parses a record's value. It is either literal text, or a repetition: `4096xZ` means the letter Z
+/// 4,096 times.
 fn value(word: &str) -> CheckResult<Value> {
     let many = word.split_once('x').and_then(|(count, letter)| {
         let count: usize = count.parse().ok()?;
@@ -391,7 +392,7 @@ fn wait(line: &mut ScriptLine<'_>) -> CheckResult<Wait> {
     Wait::from_ms(ms).map_err(text)
 }
 
-/// `10s` or `1500ms`.
+/// Parses a duration such as `10s` or `1500ms`.
 fn milliseconds(word: &str) -> CheckResult<u64> {
     match (word.strip_suffix("ms"), word.strip_suffix('s')) {
         (Some(ms), _) => number(ms),

@@ -10,7 +10,7 @@ use crate::tests::{CheckResult, named};
 use crate::{ScopeState, SessionItem, SessionKey, SessionState};
 
 impl Scenario {
-    /// The output of a line, or `None` if the line is not a query.
+    /// Runs a query, and returns its output. Returns `None` if the line is not a query.
     pub(super) fn query(&self, line: &mut ScriptLine<'_>) -> CheckResult<Option<Vec<String>>> {
         let state = &self.machine.state;
         let mut lines = match line.verb {
@@ -143,7 +143,7 @@ impl Scenario {
         lines
     }
 
-    /// The waits and lock delays that a new leader starts timers for.
+    /// Returns the waits and lock delays that a new leader starts timers for.
     fn timers(&self) -> Vec<String> {
         let state = &self.machine.state;
         let waits = state.waits().map(|(session, id, wait)| {

@@ -34,7 +34,7 @@ impl Scenario {
         }
     }
 
-    /// The result of running `lines`, as a fixture for a Rust test.
+    /// Runs `lines`, and returns the result as a fixture for a Rust test.
     pub(in crate::tests) fn after(lines: &[&str]) -> Self {
         let mut scenario = Self::new();
         let output = scenario.run(&lines.join("\n")).unwrap();
@@ -68,7 +68,7 @@ impl Scenario {
         Ok(out)
     }
 
-    /// The output of a line, or `None` if the line is a plain command.
+    /// Returns the output of a line, or `None` if the line is a plain command.
     fn directive(&mut self, text: &str) -> CheckResult<Option<Vec<String>>> {
         if text.is_empty() || text.starts_with('#') {
             return Ok(Some(Vec::new()));
@@ -158,7 +158,8 @@ impl Scenario {
         Ok(outcomes)
     }
 
-    /// `FROM..TO COMMAND`: one entry with the command for each `{n}`. Counts the outcomes by kind.
+    /// Runs a line of the form `FROM..TO COMMAND`. It applies one log entry that has a copy of the
+    /// command for each value of `{n}` in the range, and counts the outcomes by kind.
     fn repeat(&mut self, text: &str) -> CheckResult<Vec<String>> {
         let (range, template) = text.split_once(' ').ok_or("repeat needs a command")?;
         let (from, to) = range.split_once("..").ok_or("repeat needs FROM..TO")?;

@@ -267,7 +267,8 @@ fn shown(epoch: Epoch) -> String {
     stamp(epoch.get())
 }
 
-/// An epoch or revision as its milliseconds and the count within them: `1000+1`.
+/// Formats an epoch or a revision as its millisecond and its count within that millisecond, such as
+/// `1000+1`.
 pub(super) fn stamp(number: u64) -> String {
     match number {
         0 => "0".to_owned(),

@@ -10,7 +10,7 @@ use crate::tests::keys::{
 };
 use crate::{Command, NodeChange, NodeNeeded, State};
 
-/// `None` if the line is not one of these commands.
+/// Parses a command for bundles, keys or statements. Returns `None` if the line is another command.
 pub(super) fn command(
     line: &mut ScriptLine<'_>,
     state: &State,
@@ -121,7 +121,8 @@ pub(super) fn query(
     Ok(lines)
 }
 
-/// The due bundle, or one with `keys=1:1,2:2`. Keys of the newest bundle keep their start time.
+/// Builds the bundle that is due, or a bundle with the keys that the line gives, as in
+/// `keys=1:1,2:2`. A key that is already in the newest bundle keeps its start time.
 fn bundle(line: &mut ScriptLine<'_>, state: &State, now_s: u64) -> CheckResult<Bundle> {
     let issued_at_s = line.optional("issued").map_or(Ok(now_s), number)?;
     let newest = state.bundle().map(|newest| newest.bundle());

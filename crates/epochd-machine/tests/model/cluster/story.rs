@@ -1,4 +1,4 @@
-//! The steps of the cluster in words.
+//! This file describes the steps of the cluster model in words.
 
 use super::{ClusterState, ClusterStep, number};
 use crate::machine::{TICK, notation};
