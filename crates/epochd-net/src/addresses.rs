@@ -49,7 +49,7 @@ pub enum AddressError {
     },
 }
 
-/// The client, peer and admin addresses, in that order.
+/// Returns the client, peer and admin addresses, in that order.
 pub fn all(addresses: &Addresses) -> [&String; 3] {
     [&addresses.client, &addresses.peer, &addresses.admin]
 }

@@ -1,4 +1,5 @@
-//! A node's sockets: who is at the other end, and how much each caller may take. It knows no RPC.
+//! This crate handles a node's sockets. It identifies who is at the other end, and limits the
+//! resources that each caller may use. It knows nothing about individual RPCs.
 //!
 //! | File | Holds |
 //! | --- | --- |

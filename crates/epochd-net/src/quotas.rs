@@ -7,7 +7,8 @@ use std::sync::Arc;
 use epoch_core::Principal;
 use parking_lot::Mutex;
 
-/// A fixed number of permits. Anonymous callers, as in a cluster without permissions, may take all.
+/// A fixed number of permits. Anonymous callers, as in a cluster without permissions, may take all
+/// of the permits.
 #[derive(Debug)]
 pub struct Quota {
     limit: usize,

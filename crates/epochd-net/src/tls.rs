@@ -58,7 +58,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-/// A TLS 1.3 server that presents the certificate in `files`.
+/// Returns a TLS 1.3 server that presents the certificate in `files`.
 fn server_config(
     files: &TlsFiles,
     (chain, key): KeyedChain,

@@ -26,7 +26,7 @@ impl AddressChange {
         Ok(Self([client?, peer?, admin?]))
     }
 
-    /// The new addresses of a member whose addresses were `old`.
+    /// Returns the new addresses of a member whose addresses were `old`.
     pub fn applied_to(&self, old: &Addresses) -> Result<Addresses, AddressError> {
         let [client, peer, admin] = &self.0;
         let client = client.replacing(&old.client);

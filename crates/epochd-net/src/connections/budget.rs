@@ -27,7 +27,7 @@ pub struct FileBudget {
 }
 
 impl FileBudget {
-    /// The budget of one of `nodes` that run in this process.
+    /// Returns the budget of one node, given that this process runs `nodes` nodes.
     pub fn of_process(nodes: usize) -> Self {
         let limit = getrlimit(Resource::Nofile).current;
         let limit = limit.map_or(usize::MAX, |files| files.try_into().unwrap_or(usize::MAX));

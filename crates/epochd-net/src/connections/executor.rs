@@ -1,4 +1,4 @@
-//! Where the calls of one HTTP/2 connection run.
+//! This executor decides which tasks run the calls of one HTTP/2 connection.
 //!
 //! When a connection breaks, all its calls wake at once. With a task each, 100,000 waiting acquires
 //! would be ahead of the heartbeats in the runtime's queue. So beyond [`TASKS_MAX`], the calls

@@ -1,5 +1,6 @@
-//! Limits on replies of many rows. A client that requests them and does not read them would fill
-//! the node's memory. So only a few may be unread, and none for long.
+//! This file limits large replies, which are those with many rows. A client that requests such
+//! replies and does not read them would fill the node's memory. So only a few may be unread at a
+//! time, and none may stay unread for long.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -11,7 +11,8 @@ pub struct ConnectionMetrics {
     pub(crate) silent: Counter,
     /// Unproven connections that were closed to make room.
     pub(crate) displaced: Counter,
-    /// Connections of known callers, beyond their quota, that were closed to make room.
+    /// Connections that were closed to make room, and whose caller was known but had used up its
+    /// quota.
     pub(crate) turned_away: Counter,
 }
 

@@ -1,4 +1,5 @@
-//! The open connections of one listener, and the handles by which sockets and requests report to them.
+//! This file tracks the open connections of one listener. Sockets and requests report their state
+//! through the handles that are defined here.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,10 +15,11 @@ use super::metrics::ConnectionMetrics;
 use super::table::{ConnectionTable, Evicted};
 use crate::quotas::{Quota, QuotaPermit};
 
-/// The most large replies of one listener that are being built or are unread, not counting public
-/// replies. The largest take about 2 MiB each.
+/// The most large replies that one listener may have in progress, which means being built or still
+/// unread. Replies that need no credential do not count. The largest replies take about 2 MiB each.
 const LARGE_REPLIES_PER_LISTENER_MAX: usize = 128;
-/// The most large replies of one connection that are being built or are unread.
+/// The most large replies that one connection may have in progress, which means being built or
+/// still unread.
 const LARGE_REPLIES_PER_CONNECTION_MAX: usize = 4;
 /// How often idle unproven connections are closed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,8 +28,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Connections {
     table: Mutex<ConnectionTable>,
-    /// A permit for each socket. The table cannot serve as this count, because it forgets an
-    /// evicted connection before the socket closes.
+    /// A permit for each socket. The table of connections cannot be used to count sockets, because
+    /// it forgets an evicted connection before the socket closes.
     sockets: Arc<Semaphore>,
     pub(super) large_replies: Quota,
     /// Limits the streams that notify clients of lost grants, so that sockets remain for
@@ -116,7 +118,7 @@ impl Drop for ConnectionGuard {
     }
 }
 
-/// A connection as its requests see it.
+/// The handle through which a request refers to its connection.
 #[derive(Debug)]
 pub struct ConnectionHandle {
     id: u64,

@@ -23,8 +23,8 @@ fn is_denial<B>(reply: &Response<B>) -> bool {
     )
 }
 
-/// A large reply is passed to the connection in pieces of this size. What has been passed on counts
-/// as sent, although it waits in the connection's buffers.
+/// A large reply is passed to the connection in pieces of this size. A piece counts as sent once it
+/// has been passed on, although it may still be in the connection's buffers.
 const PIECE_BYTES: usize = 16 << 10;
 
 /// A reply's body, with the reservations that end once it is sent.

@@ -1,5 +1,5 @@
-//! Which connections of a listener are open, and which must close. The table reads no clock:
-//! callers pass in the time.
+//! This table tracks a listener's open connections, and decides which of them must close. The table
+//! reads no clock: callers pass in the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -107,8 +107,8 @@ impl ConnectionTable {
         }
     }
 
-    /// The connection to evict: the one that has been idle longest, or, if none is idle, the one
-    /// whose last completed request is oldest.
+    /// Chooses the connection to evict, which is the one that has been idle longest. If none is
+    /// idle, chooses the connection whose last completed request is oldest.
     fn victim(&self, now: Instant) -> Option<u64> {
         let spared = |unproven: &UnprovenConnection| !unproven.is_idle(now, FIRST_REQUEST_WITHIN);
         self.unproven
@@ -207,7 +207,7 @@ mod tests {
         *START + Duration::from_millis(ms as u64)
     }
 
-    /// A table with `N` connections that were opened at the start.
+    /// Returns a table with `N` connections that were opened at the start.
     fn table<const N: usize>(open_max: usize) -> (ConnectionTable, [TableSlot; N]) {
         let mut table = ConnectionTable::new(open_max);
         let slots = [(); N].map(|()| table.open(at(0)));

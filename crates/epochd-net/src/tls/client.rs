@@ -48,7 +48,7 @@ impl ClientTls {
         self.0.is_none()
     }
 
-    /// What [`reload_on_change`](super::reload_on_change) watches.
+    /// Returns the certificates for [`reload_on_change`](super::reload_on_change) to watch.
     pub fn reloadable(&self) -> Option<Arc<dyn Reload>> {
         Some(self.0.clone()?)
     }

@@ -63,9 +63,9 @@ impl PeerConnector {
     }
 }
 
-/// Waits until one peer's name is resolved, or all lookups have failed. Call it at the start,
-/// because a call's own time-out is too short for the first lookup if a name server does not
-/// answer.
+/// Waits until one peer's name is resolved, or all lookups have failed. Call this when the node
+/// starts. If a name server does not answer, the first lookup takes longer than the time-out of a
+/// call to a peer.
 pub async fn look_up_peers(peers: impl Iterator<Item = Member>) {
     let lookups = peers.map(|peer| RESOLVER.resolve(&peer.addresses.peer));
     let mut lookups: FuturesUnordered<_> = lookups.collect();

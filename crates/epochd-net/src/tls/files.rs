@@ -1,4 +1,4 @@
-//! Certificates and keys as PEM files, and why they may be unusable.
+//! This file reads certificates and keys from PEM files, and reports why they are unusable.
 
 use std::fs::File;
 use std::io::{self, Read as _};

@@ -56,7 +56,7 @@ pub trait ListenerTls: Clone + Send + Sync + 'static {
     ) -> Option<Self::Identity>;
 }
 
-/// A stream of connections that are ready to be served. Dropping it stops the listener.
+/// Returns a stream of connections that are ready to be served. Dropping it stops the listener.
 pub fn incoming<T: ListenerTls>(
     listener: TcpListener,
     tls: T,
@@ -115,7 +115,7 @@ impl<T: ListenerTls> Acceptor<T> {
             while handshakes.try_join_next().is_some() {}
             let acceptor = self.clone();
             let from = stream.peer_addr().ok();
-            // A socket for both families reports an IPv4 caller as ::ffff:a.b.c.d.
+            // A socket that accepts both IPv4 and IPv6 reports an IPv4 caller as ::ffff:a.b.c.d.
             let from = from.map(|from| SocketAddr::new(from.ip().to_canonical(), from.port()));
             let (guard, evicted) = self.connections.open(socket);
             if evicted == Some(Evicted::OverQuota) {
@@ -178,7 +178,8 @@ impl<T: ListenerTls> Acceptor<T> {
         Ok((connection, identity))
     }
 
-    /// Logs why a connection was refused, at a rate at which strangers cannot fill the log.
+    /// Logs why a connection was refused. The logging is rate-limited, so that unknown callers
+    /// cannot fill the log.
     fn report(&self, from: Option<SocketAddr>, why: &str) {
         let mut reported = self.reported.lock();
         if reported.is_due(why, Instant::now()) {

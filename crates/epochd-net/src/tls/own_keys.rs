@@ -1,5 +1,5 @@
-//! The TLS keys that a node makes itself, and the certificates that it is given for them. A
-//! certificate for any other key is refused.
+//! This file stores the TLS keys that a node generates itself, and the certificates that are issued
+//! for those keys. A certificate for any other key is refused.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use epochd_enrolment::{Certificate, TlsKey};
 use super::provision::install;
 use super::{FOLDER, PeerName, client, files, peer, write_private};
 
-/// Reads the key in a file, which is made if there is none.
+/// Reads the key in the file `path`. If there is no such file, generates a key and stores it there.
 pub fn read_or_make(path: &Path) -> Result<TlsKey> {
     if !path.try_exists()? {
         write_private(path, &TlsKey::generate()?.private())?;
@@ -29,8 +29,8 @@ pub fn has_peer_certificate(data_dir: &Path) -> bool {
     data_dir.join(FOLDER).join(certificate).exists()
 }
 
-/// Stores a node's key with its certificate, if nodes that trust `cas` would accept that
-/// certificate for `name`.
+/// Stores a node's key and certificate. First checks that nodes that trust `cas` would accept the
+/// certificate as that of `name`.
 pub fn install_peer(
     data_dir: &Path,
     name: PeerName,

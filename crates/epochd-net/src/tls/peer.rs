@@ -56,17 +56,17 @@ impl PeerTls {
         Arc::clone(&self.0.current().client)
     }
 
-    /// The CAs that this node trusts now, each as PEM.
+    /// Returns the CAs that this node trusts now, each as PEM.
     pub fn cas(&self) -> Vec<String> {
         self.0.current().cas.iter().map(to_pem).collect()
     }
 
-    /// The CAs that this node trusts now, as the fingerprints that a join token carries.
+    /// Returns the CAs that this node trusts now, as the fingerprints that a join token carries.
     pub fn trust(&self) -> PeerTrust {
         self.0.current().trust.clone()
     }
 
-    /// What [`reload_on_change`](super::reload_on_change) watches.
+    /// Returns the certificates for [`reload_on_change`](super::reload_on_change) to watch.
     pub fn reloadable(&self) -> Arc<dyn Reload> {
         self.0.clone()
     }
@@ -124,7 +124,8 @@ fn configs(
     })
 }
 
-/// Checks that nodes that trust `ca` would accept `certificate` for `name`. Both are PEM.
+/// Checks that a node that trusts `ca` would accept `certificate` as that of `name`. `ca` and
+/// `certificate` are PEM.
 pub(super) fn check(name: PeerName, certificate: &str, ca: &str) -> anyhow::Result<()> {
     let chain = CertificateDer::pem_slice_iter(certificate.as_bytes());
     let chain = chain.collect::<Result<Vec<_>, _>>()?;
@@ -166,7 +167,7 @@ mod tests {
         node: 2,
     };
 
-    /// A new CA, and a folder with the CA's own files and with the certificate of [`NAME`].
+    /// Creates a new CA, and a folder that holds the CA's files and a certificate for [`NAME`].
     fn provisioned() -> (PeerCertificates, tempfile::TempDir) {
         let folder = tempfile::tempdir().unwrap();
         let ca =

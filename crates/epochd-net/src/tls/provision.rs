@@ -33,7 +33,7 @@ impl PeerCa {
         self.peer_ca_cert.is_some()
     }
 
-    /// The file in `out` that gets the key of a new CA; `None` if a CA is given.
+    /// Returns the file in `out` that gets the key of a new CA; `None` if a CA is given.
     pub fn new_key_file(&self, out: &Path) -> Option<PathBuf> {
         (!self.is_given()).then(|| out.join(PEER_CA_KEY_FILE))
     }
@@ -86,8 +86,9 @@ impl PeerCertificates {
         )
     }
 
-    /// Like [`write`](Self::write), but writes nothing unless the node and a cluster with `trust`
-    /// would accept each other. Returns how many of the cluster's CAs the node does not trust.
+    /// Like [`write`](Self::write), but first checks that the node and the cluster would accept
+    /// each other's certificates. `trust` describes the cluster's CAs. Returns how many of the
+    /// cluster's CAs the node does not trust.
     pub fn write_if_trusted(
         &self,
         node: NodeId,

@@ -91,7 +91,7 @@ pub trait Reload: Send + Sync {
     /// keeps the previous configuration.
     fn reload(&self, force: bool);
 
-    /// The dates of the chain that new connections get.
+    /// Returns the validity dates of the certificate chain that is presented on new connections.
     fn validity(&self) -> Option<TlsValidity>;
 }
 

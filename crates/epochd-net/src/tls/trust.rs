@@ -1,4 +1,5 @@
-//! Which peer CAs a cluster uses, and whether a new node's CA file fits them.
+//! This file describes the peer CAs that a cluster uses, and checks that a new node's CA file fits
+//! them.
 //!
 //! A join token names the CAs by fingerprint only. So it stays short, and it can never make a node
 //! trust a CA that the operator did not give.
@@ -58,7 +59,8 @@ pub(super) struct AcceptedChain {
 }
 
 impl PeerTrust {
-    /// The fingerprints of the node `name`, which presents `chain` and trusts `cas`.
+    /// Computes the fingerprints of the CAs for the node `name`, which presents `chain` and trusts
+    /// `cas`.
     pub(super) fn of(
         name: PeerName,
         chain: &[CertificateDer<'_>],

@@ -1,4 +1,4 @@
-//! When the certificates that a listener presents expire.
+//! This file finds out when a listener's certificates expire.
 //!
 //! The CAs that a node trusts are left out: rustls does not check the dates of a trust anchor.
 

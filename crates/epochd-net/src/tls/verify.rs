@@ -1,5 +1,5 @@
-//! Which certificates are accepted. rustls checks the chain to the CA; this module checks the
-//! names.
+//! This module decides which certificates are accepted. rustls checks the chain to the CA; this
+//! module checks the names.
 
 use std::io;
 use std::path::Path;
@@ -57,7 +57,8 @@ pub(super) fn describe(error: &Error) -> String {
     }
 }
 
-/// The server name that tells the verifier which node was dialled. It is never resolved or sent.
+/// Returns the server name that tells the verifier which node was dialled. It is never resolved or
+/// sent.
 pub(super) fn dial_name(node: NodeId) -> String {
     format!("node-{node}")
 }
@@ -70,7 +71,7 @@ fn node_of(dialled: &ServerName<'_>) -> Option<NodeId> {
     name.as_ref().strip_prefix("node-")?.parse().ok()
 }
 
-/// The node of this cluster that a certificate names.
+/// Returns the node of this cluster that a certificate names.
 fn node_of_cluster(
     cluster_id: ClusterId,
     certificate: &CertificateDer<'_>,
