@@ -151,7 +151,8 @@ impl Schedule {
     }
 }
 
-/// The start of the current interval, if it has no backup yet and this node's turn has come.
+/// Returns the start of the current interval if a backup is due. A backup is due if the interval
+/// has none yet, and this node's turn has come.
 fn due_since(now_s: u64, interval_s: u64, turn_s: u64, newest_s: Option<u64>) -> Option<u64> {
     let start_s = now_s - now_s % interval_s;
     (newest_s < Some(start_s) && now_s >= start_s + turn_s).then_some(start_s)

@@ -43,7 +43,8 @@ pub struct BootstrapFile {
     pub incarnation: Incarnation,
     /// This node.
     pub node: NodeId,
-    /// The first voters, or the members at the time when this node joined. Includes this node.
+    /// The cluster's first voters. If this node joined later, these are the members at the time of
+    /// its joining. This node is included in either case.
     pub nodes: BTreeMap<NodeId, Addresses>,
     /// The text of the first trust bundle, signed by the root key. `None` for a node that joined:
     /// such a node never writes the cluster's first commands.
@@ -52,7 +53,7 @@ pub struct BootstrapFile {
     /// The operator that the cluster starts with, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<FirstOperator>,
-    /// The format to which a new cluster's first commands raise the cluster, if any.
+    /// If this is set, a new cluster's first commands raise the cluster to this format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raise_to: Option<u8>,
 }
@@ -68,7 +69,7 @@ pub struct FirstOperator {
     pub token: TokenHash,
 }
 
-/// The trust that a new incarnation begins with.
+/// The trust bundle and the operator that a new incarnation begins with.
 #[derive(Debug)]
 pub struct FirstTrust {
     /// The first trust bundle, signed by the root key.
@@ -283,8 +284,8 @@ impl BootstrapFile {
         )
     }
 
-    /// The addresses of the node in `folder`, as it last stored them. The node may learn newer ones
-    /// when it starts.
+    /// Returns the addresses of the node in `folder`, as it last stored them. The node may learn
+    /// newer ones when it starts.
     pub fn stored_addresses(folder: &Path) -> anyhow::Result<Addresses> {
         let bootstrap = Self::read(folder)?.for_consensus();
         let mut members = StoredAddresses::read(folder, &bootstrap, None)?.members();

@@ -1,4 +1,5 @@
-//! Bounds that are tiny in unit tests and in the simulation, so that a few rows reach them.
+//! Some bounds are tiny in unit tests and in the simulation, so that a few rows are enough to reach
+//! them.
 //!
 //! The feature `test-util` alone must not shrink them: the system tests' `epochd` is built with it.
 

@@ -26,7 +26,7 @@ pub struct NodeConfig {
     pub history: HistorySettings,
     /// How long a task's highest attempt is kept after its last session.
     pub task_retention: TaskRetention,
-    /// What this node presents to token issuers.
+    /// The credentials that this node presents to JWT issuers.
     pub issuer_credentials: Vec<IssuerCredentials>,
     /// The values of the label `rpc` in the histogram of call times.
     pub timed_calls: Vec<&'static str>,

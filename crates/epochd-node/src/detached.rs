@@ -1,4 +1,4 @@
-//! Blocking work on a mount that may hang.
+//! This file runs blocking work on a mounted file system that may hang.
 
 use tokio::sync::oneshot;
 

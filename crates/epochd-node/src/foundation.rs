@@ -1,4 +1,4 @@
-//! The resources that a node acquires from its machine before it starts.
+//! This file acquires the resources that a node needs from its machine before it can start.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -41,8 +41,8 @@ impl Foundation {
         let begun = clock::boot();
         let keys = Keys::open(folder, bootstrap.node)?;
         let place = || format!("node {} in {}", bootstrap.node, folder.display());
-        // Check the owner before TLS. A swapped bootstrap file would fail there too, but this error
-        // names the cause.
+        // Check which node owns the folder before loading the TLS files. A swapped bootstrap file
+        // would make the TLS check fail too, but this error names the cause.
         check_owner(folder, &bootstrap.for_consensus(), true).with_context(place)?;
         let tls = PeerTls::open(folder, bootstrap.peer_name())
             .context("TLS to the other nodes cannot be set up")

@@ -37,8 +37,8 @@ impl Node {
         let is_due = |state: &epochd_machine::State| {
             state.format() >= Format::THIRD && state.history().is_none()
         };
-        // Wait until every peer reports a version. Builds that report none may read format 3
-        // without knowing the history, and would stop at the command that begins it.
+        // Wait until every peer reports its version. A build that reports no version may support
+        // format 3 but not the history, and would stop at the command that begins the history.
         let all_can = || {
             self.consensus
                 .other_members()

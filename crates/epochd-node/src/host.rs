@@ -1,5 +1,5 @@
-//! The node as consensus sees it. The events of applied entries go to the leader's timers, the
-//! watches, the history and the keepalive streams.
+//! This file implements the interface through which consensus calls the node. The events of applied
+//! entries go to the leader's timers, the watches, the history and the keepalive streams.
 
 use std::sync::Arc;
 use std::time::Duration;

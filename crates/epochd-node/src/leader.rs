@@ -179,8 +179,8 @@ async fn establish(node: &Node, leadership: Leadership) {
     }
 }
 
-/// Acts as if the recovery of renewals for `leadership` had just ended without a result. Returns
-/// whether a takeover begins.
+/// Tries to start serving under `leadership`, as if the recovery of renewal times had just ended
+/// without a result. Returns whether the node begins to build its timers.
 #[cfg(feature = "test-util")]
 pub fn try_to_serve(node: &Node, leadership: Leadership) -> bool {
     serve(node, leadership, None).is_some()

@@ -1,4 +1,5 @@
-//! When a session, a wait and a lock delay end, and how these times survive a change of leader.
+//! This module decides when sessions, waits and lock delays end, and carries these times across a
+//! change of leader.
 //!
 //! **Invariant: no session expires sooner than one TTL after an acknowledged keepalive arrived,**
 //! under this leader or any later one. A client counts its lease from when it sent that keepalive.

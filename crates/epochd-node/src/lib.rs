@@ -1,5 +1,6 @@
-//! One node: [consensus](epochd_consensus), and what a node does on top of it. It opens no listener:
-//! `epochd-api` answers calls with a [`Node`], and the program `epochd` joins the two.
+//! This crate is one node: [consensus](epochd_consensus), and what a node does on top of it. It
+//! opens no listener. `epochd-api` uses a [`Node`] to answer calls, and the program `epochd` joins
+//! the two crates.
 //!
 //! | Subject | File | Holds |
 //! | --- | --- | --- |

@@ -81,10 +81,12 @@ pub struct Node {
     /// Serializes reads of many rows, so that they cannot starve heartbeats.
     pub scans: Semaphore,
     pub(crate) leases: Mutex<Leases>,
-    /// If both are needed, lock this before the state.
+    /// The sessions' renewal times. Code that needs both this lock and the state's lock must take
+    /// this lock first.
     pub(crate) renewals: Mutex<RenewalTable>,
     pub(crate) renewal_streams: PeerStreams<NoteRequest, NoteResponse>,
-    /// The peers that are being sent the renewals of all sessions, or the lock delays.
+    /// The peers to which this node is currently sending the whole table of renewals, or the lock
+    /// delays.
     pub(crate) filling: Mutex<BTreeSet<NodeId>>,
     /// Held while ended sessions are being swept.
     pub(crate) sweeping: Arc<tokio::sync::Mutex<()>>,
@@ -156,7 +158,7 @@ impl Node {
         token
     }
 
-    /// The best guess of real time, in milliseconds since 1970.
+    /// Returns the best guess of real time, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         clock::ms(self.consensus.time().likely)
     }
@@ -182,8 +184,8 @@ impl Node {
         self.leases.lock()
     }
 
-    /// Whether a leader after `leadership` serves, and has sent this node the renewals of all
-    /// sessions.
+    /// Whether a later leader than `leadership` is serving, and has sent this node the renewals of
+    /// all sessions.
     pub fn is_succeeded(&self, leadership: Leadership) -> bool {
         let renewals = self.renewals();
         renewals.leadership() > Some(leadership) && renewals.is_whole()
@@ -198,7 +200,7 @@ impl Node {
         self.queues.lock()
     }
 
-    /// The proof that the cluster's disks were rolled back, if this process has seen one.
+    /// Returns the proof that the cluster's disks were rolled back, if this process has seen one.
     pub(crate) fn rollback(&self) -> Option<String> {
         self.rollback.lock().clone()
     }

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 type Written = Result<Result<Vec<Outcome>, ForeignLeadership>, CommitError>;
 
-/// The outcomes that the batch would have as the next entry.
+/// Returns the outcomes that the batch would have as the next entry.
 fn foreseen(consensus: &Consensus, batch: &Batch<EncodedCommand>) -> Vec<Outcome> {
     let foresee = || {
         let (mut state, index) = {

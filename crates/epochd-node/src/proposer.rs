@@ -26,7 +26,8 @@ use crate::monitoring::metrics::Metrics;
 #[cfg(feature = "planted-bugs")]
 use crate::planted;
 
-/// How long commands that are not urgent wait for an urgent one before they start a batch anyway.
+/// A command that is not urgent waits this long for an urgent command to start a batch. After that,
+/// it starts a batch itself.
 const PATIENCE: Duration = Duration::from_millis(1);
 /// On slow disks or links, a batch waits for the previous batch's callers to send their next
 /// commands. Most callers do so at once. Without the wait, they would just miss this batch, and
@@ -142,8 +143,8 @@ impl Proposer {
     }
 }
 
-/// How many calls of one connection are worth running at once: its share of the entry in flight,
-/// plus its share of the next entry.
+/// Returns how many calls of one connection are worth running at once. That is the connection's
+/// share of the log entry in flight, plus its share of the next entry.
 pub fn calls_worth_running(commit_time: Duration) -> usize {
     turns::usual_part(commit_time).saturating_mul(2)
 }
@@ -203,7 +204,8 @@ pub(crate) async fn run(
 ) {
     loop {
         proposals.until_due().await;
-        // During a leader transfer commands queue up. Afterwards their callers learn the new leader.
+        // During a leader transfer, let commands queue up. Their callers are told the new leader
+        // afterwards.
         consensus.leadership_settled().await;
         let commit_time = consensus.least_commit_time();
         let (batch, has_more) = proposals.take_batch(commit_time);

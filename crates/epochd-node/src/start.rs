@@ -130,7 +130,7 @@ impl Node {
         Ok(node)
     }
 
-    /// The periodic background tasks, as opposed to those that drain a queue.
+    /// Returns the periodic background tasks, as opposed to those that drain a queue.
     fn upkeep(self: &Arc<Self>) -> Tasks {
         vec![
             ("metrics", self.metrics.clone().keep_bounded().boxed()),
@@ -143,7 +143,7 @@ impl Node {
     }
 }
 
-/// Runs a task that only the node's stop may end.
+/// Runs a task that must keep running until the node stops.
 async fn run_until(stop: CancellationToken, name: &str, task: impl Future<Output = ()>) {
     tokio::select! {
         // Check the stop first, so that a task that the stop has ended is not logged as a failure.

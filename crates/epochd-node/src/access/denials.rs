@@ -91,7 +91,7 @@ impl Denials {
         kept.push_back(denial);
     }
 
-    /// A page of denials numbered below `before`, newest first, and whether there are more.
+    /// Returns a page of denials numbered below `before`, newest first, and whether there are more.
     pub fn latest(&self, before: Option<u64>, limit: usize) -> (Vec<Denial>, bool) {
         let kept = self.kept.lock();
         let mut older = kept

@@ -1,4 +1,5 @@
-//! Keeps a write from entering the log after the command that removes the write's credential.
+//! The gate keeps a write from entering the log after a command that removes the credential with
+//! which the write was sent.
 //!
 //! A credential is checked against the applied state, which lags the proposer's queue. So while a removal
 //! is in that queue, other writes wait, and are checked afterwards.

@@ -17,9 +17,9 @@ use crate::node::Node;
 /// The least time between two fetches that are caused by unauthenticated callers or by failures.
 /// Clients keep retrying for longer than this.
 pub const COOL_DOWN: Duration = Duration::from_secs(5);
-/// The least time between two fetches for keepalives of live sessions. Fetches for unauthenticated
-/// callers do not restart this cool-down, so those callers cannot delay the fetch of a key that a
-/// session's holder needs.
+/// The least time between two fetches that are triggered by keepalives of live sessions. Fetches
+/// for unauthenticated callers do not restart this cool-down, so those callers cannot delay the
+/// fetch of a key that a session's holder needs.
 const HOLDER_COOL_DOWN: Duration = Duration::from_secs(1);
 /// How long an unauthenticated caller waits for a fetch, counted from the fetch's start. After
 /// that, the caller is told to retry.
@@ -34,7 +34,7 @@ const UNKNOWN_IDS_MAX: usize = 1_024;
 const BACKGROUND_FETCH_WITHIN: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Who presents a token that the known keys do not verify.
+/// The kind of caller that has presented a token that no known key verifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyAsker {
     /// A caller that has proved nothing about itself.

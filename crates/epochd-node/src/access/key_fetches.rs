@@ -1,5 +1,5 @@
-//! What a leader remembers about its fetches of each issuer's keys. The fetches are made in
-//! `issuer_keys.rs`.
+//! This file holds what a leader remembers about its fetches of each issuer's keys. The fetches are
+//! made in `issuer_keys.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,8 +28,9 @@ pub(super) struct FetchState {
     pub(super) begun_for_holder: Option<Instant>,
     /// Cancelled when the running fetch ends.
     pub(super) running: Option<CancellationToken>,
-    /// The ids that the next fetch is to look for, from tokens that were refused since the latest
-    /// fetch began. Each identifies an unknown key, or a signature that did not verify.
+    /// The ids that the next fetch will look for. They come from the tokens that were refused since
+    /// the latest fetch began. Each id identifies an unknown key, or a signature that did not
+    /// verify.
     pub(super) wanted: BTreeSet<String>,
     /// The ids that were in `wanted` when the last successful fetch began.
     pub(super) looked_for: BTreeSet<String>,

@@ -12,13 +12,14 @@ use parking_lot::Mutex;
 /// each principal at most one extra second's worth of requests.
 const COUNTED_MAX: usize = 10_000;
 
-/// A limiter for each principal that has a limit, with the rate that it was made for.
+/// Holds a rate limiter for each principal that has a limit, together with the rate that the
+/// limiter was created with.
 #[derive(Debug, Default)]
 pub struct Rates(Mutex<BTreeMap<Principal, (NonZeroU32, DefaultDirectRateLimiter)>>);
 
 impl Rates {
-    /// Counts a request, and returns false if it exceeds the limit. A second's worth may come at
-    /// once.
+    /// Counts a request, and returns false if it exceeds the limit. A burst of up to one second's
+    /// worth of requests is allowed.
     pub fn admits(&self, principal: &Principal, per_second: u32) -> bool {
         let Some(per_second) = NonZeroU32::new(per_second) else {
             return false;

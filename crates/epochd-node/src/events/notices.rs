@@ -1,5 +1,5 @@
-//! Notices of lost sessions and grants, sent at once to the streams that subscribed.
-//! Every node sends them, because every node applies the log.
+//! When a session or a grant is lost, a notice is sent at once to the subscribed streams. Every
+//! node sends these notices, because every node applies the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ fn unread_max() -> usize {
 /// for every grant that the session loses.
 pub const STREAMS_OF_SESSION_MAX: usize = 64;
 
-/// The most subscriptions of an ended stream that are removed at once.
+/// When a stream has ended, its subscriptions are removed in groups of at most this many.
 const UNSUBSCRIBED_MAX: usize = 4_096;
 
 /// What a session has lost.
@@ -178,7 +178,7 @@ impl Notices {
     }
 }
 
-/// The session that lost a grant by this event, and the grant's epoch.
+/// If this event took a grant from a session, returns that session and the grant's epoch.
 fn lost(event: &GrantEvent) -> Option<(SessionKey, Epoch)> {
     let session = match event.kind {
         GrantEventKind::Transferred => event.from,

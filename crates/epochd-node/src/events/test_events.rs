@@ -1,9 +1,9 @@
-//! Events for the unit tests of this crate and of those above it.
+//! This file builds events for unit tests, both in this crate and in the crates that depend on it.
 
 use epoch_core::{Cursor, Epoch, Scope};
 use epochd_machine::{GrantEvent, GrantEventKind};
 
-/// A grant of `scope`, whose epoch is its log index.
+/// Builds the event of a grant of `scope`. The grant's epoch equals its log index.
 #[allow(clippy::unwrap_used, reason = "only tests call it")]
 pub fn grant_event(scope: &str, index: u64, offset: u32) -> GrantEvent {
     GrantEvent {

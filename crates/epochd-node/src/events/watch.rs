@@ -26,8 +26,8 @@ fn events_max() -> usize {
 const SEARCHED_MAX: usize = 10_000;
 /// The most events in one batch.
 const BATCH_MAX: usize = 512;
-/// The most bytes of names in one batch. A client that does not read keeps a few batches in the
-/// node's memory.
+/// The most bytes of names in one batch. The limit matters because a few batches stay in the node's
+/// memory for each client that has stopped reading.
 const BATCH_BYTES_MAX: usize = 64 << 10;
 /// A reader with more unread events than this must take turns with other such readers.
 const UNREAD_WITHOUT_TURN_MAX: usize = 64;
@@ -181,8 +181,8 @@ impl Watches {
             })
     }
 
-    /// The latest `limit` events up to the entry at `index` that are `wanted`, newest first. Looks
-    /// at no more than `SEARCHED_MAX` events.
+    /// Returns the latest `limit` events up to the entry at `index` that are `wanted`, newest
+    /// first. Looks at no more than `SEARCHED_MAX` events.
     pub fn latest(
         &self,
         index: u64,

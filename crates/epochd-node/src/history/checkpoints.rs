@@ -30,7 +30,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 const UNSIGNED: (&str, usize) = ("history_unsigned", 0);
 
 impl Node {
-    /// Why checkpoints keep failing, and what to do.
+    /// If checkpoints keep failing, returns a text that says why, and what the operator should do.
     pub fn why_unsigned(&self) -> Option<String> {
         let findings = self.consensus.history_findings(self.id);
         let finding = findings.iter().find(|finding| finding.kind == UNSIGNED.0)?;
@@ -71,7 +71,7 @@ impl Node {
     }
 }
 
-/// The history's size, and the newest bundle's sequence number.
+/// Returns the history's size, and the newest bundle's sequence number.
 fn current(node: &Node) -> Option<(u64, u64)> {
     let state = node.state.read();
     Some((
@@ -205,8 +205,8 @@ fn checkpoint_of(node: &Node, edge: &Edge) -> Checkpoint {
 
 fn sign(node: &Node, checkpoint: &Checkpoint) -> Result<Vouched> {
     let state = node.state.read();
-    // During a key rotation, keep using the older key for as long as it signs certificates, because
-    // witnesses accept a new key only after they were configured with it.
+    // During a key rotation, keep using the older key for as long as it signs certificates. A
+    // witness accepts the new key only once that key has been added to its configuration.
     let key = node.keys.signer(&state).or_else(|| node.keys.voter(&state));
     drop(state);
     let key = key.context("it has no signing key")?;

@@ -12,7 +12,7 @@ use super::rollbacks::{FILE, encode, joined};
 use crate::node::Node;
 
 impl Node {
-    /// The periods that this node or a peer knows of, oldest first.
+    /// Returns the periods that this node or a peer knows of, oldest first.
     pub fn lost_periods(&self) -> Vec<LostPeriod> {
         self.add_lost_periods(self.consensus.lost_periods_of_peers())
     }

@@ -1,4 +1,5 @@
-//! The periods in which a known rollback of the cluster's disks has erased history.
+//! This file stores the periods in which history was erased by a known rollback of the cluster's
+//! disks.
 //!
 //! After a rollback, the remaining history shows no gap. Without these periods, queries would name
 //! the wrong holders, with no warning. Only the leader sees the proof of a rollback, but any node
@@ -57,7 +58,7 @@ impl Rollbacks {
     }
 }
 
-/// Fails if a data folder has the file, and a node could not read it.
+/// Fails if the data folder has a rollbacks file that a node could not read.
 pub fn check_rollbacks_file(folder: &Path) -> anyhow::Result<()> {
     let path = folder.join(FILE);
     read_periods(&RealFs, &path)

@@ -1,4 +1,5 @@
-//! What the history's tasks share: the store with its threads, the latest checkpoints, and the findings.
+//! This file holds what the history's tasks share: the store with its threads, the latest
+//! checkpoints, and the problems to report.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -52,10 +53,11 @@ pub(super) struct Checkpoints {
 pub struct NodeHistory {
     /// The history's files. Work that waits for the disk must use [`Self::with_store`].
     pub store: Arc<History>,
-    /// A permit for each search that a client may run, so that threads remain for the node's own work.
+    /// Limits the number of clients' searches that run at once, so that some threads remain for the
+    /// node's own work.
     pub searches: Semaphore,
     pub(super) writer: Worker<Arc<History>>,
-    /// Held while a flush runs that [`Self::flush`] has started.
+    /// This permit is held for the duration of each flush that [`Self::flush`] starts.
     flushing: Arc<Semaphore>,
     threads: Arc<Semaphore>,
     pub(super) origin: String,

@@ -17,7 +17,7 @@ const JUMP_MS: u64 = 60_000;
 /// How long pruning waits after a clock step, so that an operator can correct it. If a thirtieth of
 /// the history's age limit is shorter, pruning waits only that long.
 const STEADY_MS_MAX: u64 = 3_600_000;
-/// The disk space that the history leaves free, or half of the disk if that is less. The reserve
+/// The history leaves this much disk space free, or half of the disk if that is less. The reserve
 /// matters because a node stops if its Raft log has no room.
 const RESERVE_BYTES: u64 = 512 << 20;
 /// The rate at which segments are checked for damage: about 1 GiB an hour.

@@ -25,7 +25,7 @@ pub(crate) const DUE_MAX: usize = 1_024;
 
 #[derive(Debug, Clone, Copy)]
 struct KeyDeadline {
-    /// The deadline, less the sum of all pauses.
+    /// The deadline, minus the sum of all pauses.
     at: Duration,
     /// Whether the command that ends this session, wait or delay has been proposed. A proposal
     /// cannot be withdrawn.

@@ -81,8 +81,8 @@ pub(crate) async fn run(
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
             if queue.len() <= 1 {
-                // At most one keepalive arrived during the pause, so pausing only slows a lone
-                // caller down. Reset the pacer.
+                // At most one keepalive arrived during the pause, so pausing would only slow down a
+                // single caller. Reset the pacer.
                 pacer = Pacer::default();
             }
         }

@@ -1,5 +1,6 @@
-//! When each lock delay ends. A lock delay keeps a scope from being granted for a while after its
-//! holder has lost it, so that the holder's last writes can drain at a resource without a guard.
+//! This file tracks when each lock delay ends. A lock delay keeps a scope from being granted for a
+//! while after its holder has lost it, so that the holder's last writes can drain at a resource
+//! without a guard.
 //!
 //! **Invariant: the end time that a node has for a delay is never earlier than the true one.**
 //! Otherwise the next holder could start while the previous holder still writes. A node gets an end
@@ -27,8 +28,8 @@ pub(crate) type DelayId = (Scope, Epoch);
 /// The lock delays that one node knows.
 #[derive(Debug, Default)]
 pub(crate) struct LockDelays {
-    /// For each delay that this process can time, the lost epoch and the end time. The end time is
-    /// never earlier than the true one.
+    /// Holds the lost epoch and the end time of each delay whose end this process knows. The end
+    /// time is never earlier than the true one.
     until: BTreeMap<Scope, (Epoch, Duration)>,
     /// The leader reports its delays in pieces, ordered by scope. This is the last scope that this
     /// process has received.
@@ -81,8 +82,8 @@ impl LockDelays {
         self.forget_ended(after, delays);
     }
 
-    /// Forgets the delays that sort into the range of `piece` but are missing from it, and so from
-    /// the state. They ended in a part of the log that this node has skipped.
+    /// Forgets the delays that the state no longer has: those that sort into the range of `piece`,
+    /// but are missing from it. These delays ended in a part of the log that this node has skipped.
     fn forget_ended(&mut self, after: &str, piece: &[(Scope, Epoch, LockDelay)]) {
         let last = piece.last().map(|(scope, ..)| scope);
         let is_running = |scope: &Scope| {
@@ -148,7 +149,7 @@ impl LockDelays {
         }
     }
 
-    /// The scope, lost epoch and end of each delay after the scope `after`.
+    /// Returns the scope, lost epoch and end of each delay after the scope `after`.
     pub(crate) fn after(
         &self,
         after: &str,
@@ -158,8 +159,8 @@ impl LockDelays {
         until.map(|(scope, (epoch, until))| (scope, *epoch, *until))
     }
 
-    /// The scope after which this process still needs the leader to report delays. `None` if it
-    /// needs no report.
+    /// Returns the scope after which the leader's report of delays must continue. Returns `None` if
+    /// this process needs no further report.
     pub(crate) fn lacks_after(&self) -> Option<&str> {
         (!self.is_whole).then(|| self.reported_to.as_ref().map_or("", Scope::as_str))
     }

@@ -1,5 +1,5 @@
-//! Limits on how much work is done at once when all sessions, waits or lock delays must be
-//! processed.
+//! When all sessions, waits or lock delays must be processed, the work is split into pieces. This
+//! file limits the size of a piece.
 //!
 //! **Invariant: neither the time under a lock nor a message's size grows with the state.** There
 //! can be millions of rows, and keepalives need the same locks, threads and connections. One long
@@ -12,8 +12,8 @@ use epochd_consensus::clock;
 
 use crate::bounds;
 
-/// The rows in one piece of work, or one message. The number is tiny in tests, so that even the
-/// simulation's small states need several pieces.
+/// Returns the number of rows in one piece of work, or in one message. The number is tiny in tests,
+/// so that even the simulation's small states need several pieces.
 pub(crate) fn piece_rows() -> usize {
     if bounds::are_tiny() { 2 } else { 4_096 }
 }

@@ -56,8 +56,8 @@ pub struct Queues {
     /// When each wait or unclaimed grant without an attached call is given up.
     pub(crate) abandoned: Deadlines<WaitId>,
     callers: BTreeMap<WaitId, Callers>,
-    /// For each session that had unclaimed grants, a log index. The session has shown that it knows
-    /// of all its grants up to that index.
+    /// Maps each session that had unclaimed grants to a log index. The session has shown that it
+    /// knows of all its grants up to that index.
     claimed: BTreeMap<SessionKey, u64>,
 }
 
@@ -142,7 +142,8 @@ impl Queues {
                 if *end != WaitEnd::Granted {
                     self.abandoned.remove(&id);
                 } else if self.abandoned.get(&id).is_some() {
-                    // The caller gets the full time to come back for the grant.
+                    // Restart the timer, so that the caller has all of `REATTACH_WITHIN` to
+                    // reconnect and claim the grant.
                     self.abandoned.set(id, now + REATTACH_WITHIN);
                 }
                 if let Some(callers) = self.callers.get(&id) {
@@ -260,7 +261,7 @@ mod tests {
         queues
     }
 
-    /// A wait whose only call attached at 100 s and was disconnected at `at`.
+    /// Builds queues with one wait. Its only call attached at 100 s, and was disconnected at `at`.
     fn disconnected(at: u64) -> Queues {
         let mut queues = queues();
         let _wake = queues.attach(ID, minute(), s(100));

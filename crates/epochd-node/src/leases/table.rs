@@ -1,4 +1,4 @@
-//! When each session expires. Only the leader has this table, in memory.
+//! This table holds the time at which each session expires. Only the leader has it, in memory.
 //!
 //! # Invariants
 //!
@@ -22,7 +22,7 @@ use epochd_machine::{Leadership, SessionKey, StateEvent, Ttl};
 use super::deadlines::Deadlines;
 use super::pieces::discard;
 
-/// Added to the full TTL that a new leader gives each session.
+/// A new leader gives each session its full TTL plus this time.
 pub(crate) const NEW_LEADER_GRACE: Duration = Duration::from_secs(1);
 
 /// Why a keepalive is not acknowledged.
@@ -252,7 +252,8 @@ mod tests {
         }
     }
 
-    /// A leader that took over at 10 s, with one session whose TTL is 1 s.
+    /// Builds the leases of a leader that took over at 10 s. They hold one session, whose TTL is 1
+    /// s.
     fn leases(renewed: Option<u64>) -> Leases {
         let mut leases = Leases::default();
         leases.begin(LEADERSHIP, ms(10_000));

@@ -20,7 +20,7 @@ use super::queues::WaitId;
 use super::renewals::{RecoveredRenewals, RenewalSource, RenewalTable};
 use crate::node::Node;
 
-/// How far one kind of timers is built.
+/// How far the leader has got in building the timers of one kind.
 enum Progress<K> {
     /// The next piece begins after this key, or at the first row.
     After(Option<K>),

@@ -28,8 +28,8 @@ const TICK: Duration = Duration::from_millis(50);
 /// The tick interval while the node has no timers. The node's other tasks wake at this interval
 /// too.
 const IDLE_TICK: Duration = Duration::from_millis(100);
-/// A longer gap between ticks means that the process was paused. This limit is well below the
-/// silence after which a paused leader is deposed anyway.
+/// If two ticks are further apart than this, the process was paused. The limit is well below the
+/// time of silence after which a paused leader is deposed anyway.
 const GAP_MAX: Duration = Duration::from_millis(250);
 /// How long an expired record may wait for an ordinary log entry to remove it, before the leader
 /// proposes a sweep.
@@ -106,7 +106,7 @@ fn end_due(node: &Arc<Node>) {
 }
 
 /// Whether the state has rows that a sweep must remove. Every log entry removes expired records, so
-/// only an idle cluster needs a sweep for those.
+/// expired records need a sweep only in an idle cluster.
 fn needs_sweep(node: &Node) -> bool {
     let due_ms = node.state.read().record_removal_due_ms();
     let is_late = |due_ms: u64| node.known_ms() > Some(due_ms.saturating_add(REMOVAL_LATE_MS));

@@ -1,4 +1,4 @@
-//! The state of the clocks, for operators: status, metrics and log lines.
+//! This file reports the state of the clocks to operators, in the status, the metrics and the log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use crate::node::Node;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// How this node's clock compares with the others', and what that means for epochs.
+    /// Returns how this node's clock compares with the others', and what that means for epochs.
     pub(crate) fn clock_status(&self) -> v1::Clock {
         let time = self.consensus.time();
         let peers_ahead_ms = self.consensus.peers_ahead_ms();
         let state = self.state.read();
         let real_ms = real_ms(&time);
-        // Ignore a small lead. Even clocks that agree differ a little, and the quiet second after a
-        // start covers that.
+        // If replicated time is only slightly ahead, report 0. Even clocks that agree differ a
+        // little. That is harmless, because a node stays out of Raft for a second after it starts.
         let ahead_ms = match real_ms.map_or(0, |real_ms| state.ahead_ms(real_ms)) {
             little if little <= clock::ms(QUIET) => 0,
             ahead_ms => ahead_ms,
@@ -40,8 +40,8 @@ impl Node {
     }
 }
 
-/// The real time to compare replicated time with, in milliseconds since 1970. `None` if the only
-/// clock available may itself be wrong.
+/// Returns the real time to compare replicated time with, in milliseconds since 1970. `None` if the
+/// only clock available may itself be wrong.
 pub(crate) fn real_ms(time: &TimeEstimate) -> Option<u64> {
     let is_known = time.known.is_some() || time.agreement == ClockAgreement::Off;
     is_known.then_some(clock::ms(time.likely))

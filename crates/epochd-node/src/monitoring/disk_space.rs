@@ -11,8 +11,8 @@ use crate::detached;
 use crate::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A fifth of a disk should be free, but never more than this many bytes, because a large disk may
-/// be shared and normally quite full.
+/// A fifth of a disk should be free. This value caps that requirement, because a large disk may be
+/// shared and normally quite full.
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
 /// The size of a file system, and what this process may still use of it.
@@ -62,8 +62,9 @@ pub(crate) async fn watch(node: &Node, disk: &'static str, folder: &Path) {
     }
 }
 
-/// How much free space a disk should have. A new snapshot or backup is written before the old one
-/// is deleted. Asking for room for two makes the warning come while the next one still fits.
+/// Returns how much free space a disk should have. A new snapshot or backup is written before the
+/// old one is deleted. The result has room for two of them, so that the warning comes while the
+/// next one still fits.
 fn wanted_bytes(total_bytes: u64, snapshot_bytes: u64) -> u64 {
     let reserve = (total_bytes / 5).min(RESERVE_BYTES_MAX);
     reserve.max(snapshot_bytes.saturating_mul(2))

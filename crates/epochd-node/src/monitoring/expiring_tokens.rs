@@ -1,4 +1,4 @@
-//! Which bearer tokens expire soon, for the status and the metrics.
+//! This file finds the bearer tokens that expire soon, for the status and the metrics.
 
 use epoch_core::Principal;
 use epoch_proto::{health, v1};
@@ -27,8 +27,9 @@ pub(super) fn summary(
     })
 }
 
-/// The seconds that a token has left, if it is due for renewal. An expired token does not count as
-/// due. Otherwise a token that was meant to lapse would mark the cluster as degraded for good.
+/// If a token is due for renewal, returns how many seconds it has left. An expired token does not
+/// count as due. Otherwise a token that was meant to lapse would mark the cluster as degraded for
+/// good.
 fn left_s_if_due(token: &Token, now_ms: u64) -> Option<u64> {
     let expires_ms = token.expires_ms?.get();
     let left_s = expires_ms.checked_sub(now_ms)? / 1_000;

@@ -223,7 +223,7 @@ impl Metrics {
         }
     }
 
-    /// The refusal counts, for each reason that has occurred.
+    /// Returns the refusal counts, for each reason that has occurred.
     pub fn refusals(&self) -> impl Iterator<Item = Refusals> {
         let now_ms = clock::ms(clock::boot());
         let all = self.refusals.iter().map(move |counter| Refusals {
@@ -375,7 +375,7 @@ pub struct Refusals {
 mod tests {
     use super::*;
 
-    /// The memory of this process that is in use, in bytes.
+    /// Returns the memory of this process that is in use, in bytes.
     fn resident_bytes() -> usize {
         let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
         let pages: usize = statm.split(' ').nth(1).unwrap().parse().unwrap();

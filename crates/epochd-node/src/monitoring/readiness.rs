@@ -1,5 +1,6 @@
-//! Whether this node is ready: an acquire through it would succeed, and it is a voter that has
-//! caught up. In a rolling restart, the next node may be stopped once this one is ready.
+//! This file decides whether the node is ready. It is ready if an acquire through it would succeed,
+//! and it is a voter that has caught up. In a rolling restart, the next node may be stopped once
+//! this one is ready.
 //!
 //! Invariant: a node judges only itself. If it also demanded that its peers are up, one failure
 //! would take the survivors out of their load balancer.
@@ -16,7 +17,8 @@ use crate::node::Node;
 /// second; a busy node misses some, and readiness must not flap with that.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Why a node is not ready. An acquire through it would fail, unless it [forwards](Self::forwards).
+/// Why a node is not ready. An acquire through it would fail, unless [`forwards`](Self::forwards)
+/// returns true.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum Unready {
@@ -69,7 +71,7 @@ impl Unready {
         matches!(self, Self::Behind | Self::Unlinked(_) | Self::Learner(_))
     }
 
-    /// The reason in the refusal of an acquire, or of `/readyz`.
+    /// Returns the reason in the refusal of an acquire, or of `/readyz`.
     pub fn reason(self) -> Reason {
         match self {
             Self::Quiet | Self::Lost | Self::NoLeader | Self::NoMajority | Self::Removed => {
@@ -130,7 +132,8 @@ impl Node {
         self.check_signer_reachable()
     }
 
-    /// The node that answers calls arriving here: this one if it serves, or else the live leader.
+    /// Returns the node that answers calls arriving here: this one if it serves, or else the live
+    /// leader.
     pub fn leader(&self) -> Result<NodeId, Unready> {
         self.check_active()?;
         if self.serving().is_some() {

@@ -1,4 +1,4 @@
-//! How full the limits on records are, for the status and the metrics.
+//! This file reports how close the records are to their size limits, in the status and the metrics.
 
 use std::cmp::Reverse;
 
@@ -9,7 +9,7 @@ use epochd_machine::{Format, RecordUsage, State, record_bytes_max};
 /// The status shows a finding once a limit is this full. The alert in alerts.yml has the same
 /// threshold.
 const NEAR_LIMIT_PERCENT: usize = 80;
-/// The most limits that the status lists, however many principals are near theirs.
+/// The status lists at most this many limits, even if more principals are close to their limits.
 const REPORTED_MAX: usize = 8;
 
 /// One limit, and the records that count against it.
@@ -57,7 +57,7 @@ fn rooms(state: &State) -> impl Iterator<Item = RecordRoom<'_>> {
     std::iter::once(cluster).chain(owners)
 }
 
-/// How full the fullest limit is, from 0 to 1.
+/// Returns the used fraction of the limit that is closest to being reached, from 0 to 1.
 pub(super) fn fullest_ratio(state: &State) -> f64 {
     let percent = rooms(state).map(|room| room.percent_full()).max();
     percent.unwrap_or(0) as f64 / 100.0

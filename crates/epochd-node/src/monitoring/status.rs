@@ -113,9 +113,9 @@ impl Node {
         nodes.collect()
     }
 
-    /// The voters that have no key in the trust bundle. Voters and keys are read under one lock. A
-    /// promotion endorses the node's key and then makes it a voter, so separate reads could see the
-    /// new voter without its key.
+    /// Returns the voters that have no key in the trust bundle. Voters and keys are read under one
+    /// lock. A promotion endorses the node's key and then makes it a voter, so separate reads could
+    /// see the new voter without its key.
     fn voters_without_keys(&self) -> Vec<NodeId> {
         let state = self.state.read();
         if state.bundle().is_none() {

@@ -74,7 +74,7 @@ impl Traces {
         self.parent_named(header.to_str().ok()?)
     }
 
-    /// The caller's span, from the value of a `traceparent` header.
+    /// Returns the caller's span, from the value of a `traceparent` header.
     #[inline]
     pub fn parent_named(&self, traceparent: &str) -> Option<Context> {
         self.is_on()

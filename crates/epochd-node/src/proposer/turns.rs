@@ -1,4 +1,5 @@
-//! The commands that wait for a log entry, and the choice of those that go into the next entry.
+//! This file queues the commands that wait for a log entry, and chooses which of them go into the
+//! next entry.
 //!
 //! Every caller waits for the entry in flight, and then for the whole entry that has its command.
 //! To keep entries short and fair, connections fill an entry in turn, each up to a bounded share
@@ -20,19 +21,19 @@ use tokio::time::Instant;
 /// Once this many commands are queued, a busy connection's further commands are refused at once,
 /// rather than after their callers have given up. At twice this number, all commands are refused.
 const QUEUE_MAX: usize = 16_384;
-/// The commands of one batch [weigh](EncodedCommand::weight) at most this: offsets stay small, and applying
-/// one batch stays short.
+/// The limit on the total [weight](EncodedCommand::weight) of a batch's commands. It keeps the
+/// offsets within a batch small, and the time to apply a batch short.
 pub(super) const BATCH_WEIGHT_MAX: usize = 4_096;
 
 /// The most scopes that one connection normally adds to an entry. A larger share would hardly raise
 /// its throughput.
 const USUAL_PART: usize = 128;
-/// A busy connection's base share of an entry, in scopes, while a quiet connection writes.
-/// Processing this many scopes takes about as long as an entry's fixed overhead. A connection
-/// counts as busy if it has more commands waiting than this.
+/// While a quiet connection is writing, a busy connection's base share of an entry is this many
+/// scopes. Processing this many scopes takes about as long as an entry's fixed overhead. A
+/// connection counts as busy if it has more commands waiting than this.
 const SMALL_PART: usize = 8;
-/// How long a connection still counts as busy after its backlog is gone, and how long shares stay
-/// small after a quiet connection has written.
+/// A connection still counts as busy for this long after its backlog is gone. Likewise, shares stay
+/// small for this long after a quiet connection has written.
 const REMEMBERED_FOR: Duration = Duration::from_millis(250);
 /// A connection's share of an entry grows with its backlog, so that clearing the backlog takes
 /// about this many entries.
@@ -88,12 +89,13 @@ pub(super) struct Turns<C> {
     quiet_seen: Option<Instant>,
 }
 
-/// The most scopes that an entry takes from one connection that has no backlog.
+/// Returns the most scopes that an entry takes from one connection that has no backlog.
 pub(super) fn usual_part(commit_time: Duration) -> usize {
     USUAL_PART.saturating_add(hidden_by(commit_time))
 }
 
-/// How many commands can be processed in the time that a commit spends waiting for disks and links.
+/// Returns how many commands can be processed in the time that a commit spends waiting for disks
+/// and links.
 fn hidden_by(commit_time: Duration) -> usize {
     let waited = commit_time.saturating_sub(SCHEDULING);
     usize::try_from(waited.as_micros() / COMMAND_US).unwrap_or(0)
@@ -138,7 +140,7 @@ impl<C> Turns<C> {
         }
     }
 
-    /// The queue of `source`, to which the caller must add one command.
+    /// Returns the queue of `source`. The caller must add exactly one command to it.
     fn grow(&mut self, source: Source) -> &mut VecDeque<Queued<C>> {
         self.len += 1;
         match self.queues.entry(source) {
@@ -184,7 +186,8 @@ impl<C> Turns<C> {
             turns.push_back((source, part_left.saturating_sub(next.command.scope_count())));
             batch.extend(self.pop(source));
         }
-        // Sources whose turn was cut short by a full entry go first in the next entry.
+        // If the entry filled up before a source had finished its turn, that source goes first in
+        // the next entry.
         for (source, _) in turns.into_iter().rev() {
             if self.queues.contains_key(&source) {
                 self.order.push_front(source);

@@ -54,8 +54,9 @@ impl Node {
         Ok(self.state.read().index())
     }
 
-    /// Waits until this node has applied everything that the cluster acknowledged before this
-    /// call. A follower sends `request` to the leader; an older leader needs a credential in it.
+    /// Waits until this node has applied everything that the cluster acknowledged before this call.
+    /// A follower sends `request` to the leader; a leader of an older version requires a credential
+    /// in that request.
     pub async fn catch_up(&self, request: Request<StatusRequest>) -> Result<(), NotCurrent> {
         let leader = self.leader()?;
         let index = if leader == self.id {

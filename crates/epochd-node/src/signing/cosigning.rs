@@ -130,8 +130,9 @@ fn sign(key: &SigningKey, kind: TextKind, payload: &str) -> Response<Vouched> {
     })
 }
 
-/// A peer's signature, if it is valid and by one of that peer's keys in the current bundle.
-/// Checking matters because one bad signature would invalidate the whole signed text.
+/// Returns a peer's signature if it is valid and was made with one of that peer's keys in the
+/// current bundle. Checking matters because one bad signature would invalidate the whole signed
+/// text.
 pub fn verified(
     node: &Node,
     peer: NodeId,

@@ -1,5 +1,5 @@
-//! The node's signing keys: generated here, readable by nobody else, and erased once they no longer
-//! sign.
+//! This file manages the node's signing keys. They are generated on the node, readable by nobody
+//! else, and erased once they no longer sign.
 //!
 //! The trust bundle in the state lists every node's keys, and when each starts to sign. That start
 //! is measured in replicated time, which never goes back. So once a key signs, its predecessor is
@@ -91,13 +91,13 @@ impl Keys {
         Ok(key)
     }
 
-    /// The key that signs certificates now, if one does.
+    /// Returns the key that signs certificates now, if one does.
     pub fn signer(&self, state: &State) -> Option<Arc<SigningKey>> {
         let now_s = state.now_ms() / 1000;
         self.newest(state, |key| key.since_s <= now_s)
     }
 
-    /// The key that signs the next bundle: this node's newest key in the current bundle.
+    /// Returns the key that signs the next bundle: this node's newest key in the current bundle.
     pub(crate) fn voter(&self, state: &State) -> Option<Arc<SigningKey>> {
         self.newest(state, |_key| true)
     }
@@ -120,7 +120,7 @@ impl Keys {
         usable.last().map(|(_, key)| Arc::clone(key))
     }
 
-    /// A key that is in no bundle yet and was never retired.
+    /// Returns a key that is in no bundle yet and was never retired.
     pub(crate) fn pending(&self, state: &State) -> Option<Arc<SigningKey>> {
         let known = |key: &KeyId| {
             let bundle = state.bundle();
@@ -189,7 +189,7 @@ fn file(folder: &Path, kid: KeyId) -> PathBuf {
     folder.join(format!("{kid}.{EXTENSION}"))
 }
 
-/// The key files in `folder`, which need not exist.
+/// Lists the key files in `folder`. The folder need not exist.
 fn files(folder: &Path) -> Result<Vec<PathBuf>, KeysError> {
     let io = |source| KeysError::Io(folder.to_owned(), source);
     let listed = match std::fs::read_dir(folder) {

@@ -1,4 +1,4 @@
-//! Which keys really sign certificates.
+//! This file determines which keys can really sign certificates.
 //!
 //! If a node has lost its key, the root key can add a new one for it. The state then looks as it
 //! does after an ordinary rotation: the old key seems to sign until the new key is old enough. Only
@@ -10,7 +10,8 @@ use epochd_machine::{KeyStatus, SigningKeyInfo};
 use crate::node::Node;
 
 impl Node {
-    /// Returns the state's `keys`, with each key that its node has lost marked as only verifying.
+    /// Returns a copy of the state's `keys`. If a node has lost a key, the copy marks that key as
+    /// only verifying.
     pub fn mark_lost_keys(&self, keys: &[SigningKeyInfo]) -> Vec<SigningKeyInfo> {
         let mut marked = keys.to_vec();
         for key in marked

@@ -60,7 +60,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Erases the spent keys, and returns the offer of a new one if that is wanted.
+/// Erases the keys that no longer sign. Returns an offer of a new key if the node needs one.
 fn update_own_keys(node: &Node) -> Result<Option<KeyOffer>> {
     node.keys.erase_spent(&node.state.read())?;
     wanted_offer(node)
@@ -103,7 +103,8 @@ async fn maintain_bundle(node: &Arc<Node>) -> Result<()> {
     }
 }
 
-/// The key that this node should offer, if a rotation was requested or it has lost its keys.
+/// Returns the key that this node should offer, if a rotation was requested or it has lost its
+/// keys.
 fn wanted_offer(node: &Node) -> Result<Option<KeyOffer>> {
     let state = node.state.read();
     let Some(bundle) = state.bundle() else {

@@ -21,15 +21,15 @@ use super::source::{RenewalSource, RenewalTimes, SILENCE_MAX};
 #[derive(Debug, Clone)]
 pub(super) struct RecoveryAnswer {
     pub(super) node: NodeId,
-    /// The source whose renewals the node has. `None` if it has no whole table, in which case it
-    /// counts as restarted.
+    /// The source that sent this node's renewals. `None` if the node has no whole table, in which
+    /// case the node counts as restarted.
     pub(super) source: Option<RenewalSource>,
     /// When the node's process began. A node that is still receiving its table reports the time of
     /// its answer instead.
     pub(super) begun: Duration,
     /// When the source was last known to be alive.
     pub(super) source_alive: Duration,
-    /// Which of the source's updates the node is sure to have.
+    /// The span of time in which the node is sure to have all of the source's updates.
     pub(super) complete: Option<CompleteSpan>,
     /// One page of the node's table, ordered by session.
     pub(super) renewed: RenewalTimes,
@@ -115,8 +115,8 @@ fn latest_restart_in_majority(
     Ok(latest)
 }
 
-/// An upper bound on the times of the renewals that were lost when a node restarted at `restart`.
-/// `None` if no renewal was lost.
+/// A node that restarted at `restart` has forgotten its renewals. Returns a time that none of the
+/// lost renewals is later than, or `None` if no renewal was lost.
 ///
 /// A node whose complete span reaches beyond the restart still has the renewals that the restarted
 /// node forgot, except for updates from before that span.

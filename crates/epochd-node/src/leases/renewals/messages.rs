@@ -1,4 +1,5 @@
-//! Renewals and lock delays as peers send them, and the client that sends them.
+//! This file converts renewals and lock delays to and from the messages between peers. It also has
+//! the client that sends those messages.
 //!
 //! **Invariant: rounding and transit only make a renewal, or the end of a lock delay, later.** An
 //! earlier time would cut a lease or a delay short. Boot clocks differ between machines, so a
@@ -127,7 +128,7 @@ pub(super) fn delay_message(
     }
 }
 
-/// The scope, lost epoch and end of each delay.
+/// Returns the scope, lost epoch and end of each delay.
 pub(super) fn delay_ends(delays: &[DelayLeft], now: Duration) -> Vec<(Scope, Epoch, Duration)> {
     let ends = delays.iter().filter_map(|delay| {
         let until = now.saturating_add(Duration::from_millis(delay.left_ms));

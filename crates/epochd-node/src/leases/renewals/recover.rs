@@ -33,8 +33,8 @@ use super::sequence::CompleteSpan;
 use super::source::{RenewalSource, RenewalTimes};
 use crate::node::Node;
 
-/// How much longer a new leader waits for answers if a majority has answered, but some of those
-/// answers lack the last leader's renewals.
+/// If a majority has answered, but some of the answers lack the last leader's renewals, a new
+/// leader waits this much longer for further answers.
 const STRAGGLERS_WITHIN: Duration = Duration::from_millis(300);
 
 /// How many times one peer is asked. After an outage, the first call can fail on what is left of
@@ -48,7 +48,7 @@ struct Question {
     tries: u8,
 }
 
-/// A new leader's running query to the voters for the time at which each session was last renewed.
+/// A query in progress, in which a new leader asks the voters when each session was last renewed.
 pub(crate) struct RenewalRecovery {
     leadership: Leadership,
     asking: FuturesUnordered<JoinHandle<(Question, Result<RecoveryAnswer, Status>)>>,
@@ -184,7 +184,8 @@ async fn first_answer(
     })
 }
 
-/// A majority's answers. Their pages are read in step, in the order of the sessions.
+/// The answers from a majority of the voters. Their pages are read side by side, in the order of
+/// the sessions.
 pub(crate) struct RecoveredRenewals {
     /// The answers, each with the unread rest of its current page.
     answers: Vec<RecoveryAnswer>,
@@ -197,7 +198,7 @@ pub(crate) struct RecoveredRenewals {
 }
 
 impl RecoveredRenewals {
-    /// The last session that all current pages cover; `None` if they are the last pages.
+    /// Returns the last session that all current pages cover; `None` if they are the last pages.
     pub(crate) fn covered(&self) -> Option<SessionKey> {
         let cut_off = self.answers.iter().filter(|answer| answer.has_more);
         cut_off

@@ -142,8 +142,8 @@ impl PeerUpdate {
         }
     }
 
-    /// The update for a peer that has nothing from this source: the whole table if it fits one
-    /// message, or else an announcement that the table follows in pieces.
+    /// Returns the update for a peer that has nothing from this source: the whole table if it fits
+    /// one message, or else an announcement that the table follows in pieces.
     fn first_request(
         &self,
         renewed: &[(SessionKey, Duration)],
@@ -233,7 +233,7 @@ impl PeerUpdate {
     }
 }
 
-/// One message's worth of the lock delays after the scope `after`.
+/// Returns the lock delays after the scope `after`, as many as fit into one message.
 fn delays_after(node: &Node, after: &str) -> Vec<DelayLeft> {
     let delays = node.delays();
     let now = clock::boot();

@@ -58,14 +58,16 @@ pub(crate) struct CompleteSpan {
 }
 
 impl CompleteSpan {
-    /// The span of the source itself, which has all of its updates.
+    /// The span that covers all time. It applies to the source itself, because the source has every
+    /// update that it has sent.
     pub(crate) const ALL: Self = Self {
         from: None,
         until: Duration::MAX,
     };
 }
 
-/// The updates that a follower has received from one source, starting with a whole one.
+/// Tracks which updates a follower has received from one source, starting with an update that had
+/// the whole table.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReceivedUpdates {
     /// The update with the highest number.
@@ -118,8 +120,8 @@ impl ReceivedUpdates {
         }
     }
 
-    /// The span in which this node has every update. `None` until the leader has sent an update
-    /// after receiving an answer from this node.
+    /// Returns the span in which this node has every update. `None` until the leader has sent an
+    /// update after receiving an answer from this node.
     pub(crate) fn complete(&self) -> Option<CompleteSpan> {
         Some(CompleteSpan {
             from: self.gap.map(|gap| gap.noticed),
@@ -158,8 +160,8 @@ mod tests {
     }
 
     /// Sends updates over a link that drops, delays and reorders them, and returns whether the
-    /// follower ever claims an update that it lacks. `bend` plants a bug, given how many updates
-    /// have arrived.
+    /// follower ever claims an update that it lacks. `bend` can alter an update's sequence to plant
+    /// a bug. Its second argument is the number of updates that have arrived.
     fn claims_too_much(seed: u64, bend: fn(&mut UpdateSequence, u64)) -> bool {
         let mut random = StdRng::seed_from_u64(seed);
         let mut sent = SentUpdates::default();

@@ -195,7 +195,7 @@ impl LeaseService for RenewalServer {
             begun_ago_ms: ago_ms(answer.begun, now),
             heard_ago_ms: ago_ms(answer.source_alive, now),
             renewals: Some(renewals_message(&answer.renewed, now)),
-            // Round the age up, because for the span's end an earlier time is the safe side.
+            // Round the age up. That makes the span's end earlier, which is the safe direction.
             complete_until_ago_ms: complete.map(|span| ago_ms(span.until, now) + 1),
             complete_from_ago_ms: complete
                 .and_then(|span| span.from)
@@ -229,8 +229,8 @@ impl LeaseService for RenewalServer {
 }
 
 impl Node {
-    /// How long ago a session was renewed, for display on any node. `None` unless the leader's
-    /// updates are arriving.
+    /// Returns how long ago a session was renewed, for display on any node. `None` unless the
+    /// leader's updates are arriving.
     pub fn renewed_ago(&self, session: SessionKey) -> Option<Duration> {
         self.renewals().renewed_ago(session, clock::boot())
     }

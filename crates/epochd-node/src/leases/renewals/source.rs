@@ -1,4 +1,4 @@
-//! The sender of renewals, as its followers know it.
+//! This file defines how followers identify the sender of renewals.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! When each session was last renewed, as one node stores it in memory. The leader has a table too.
+//! Each node keeps this table in memory, to store when each session was last renewed. The leader
+//! has a table too.
 //!
 //! # Invariants
 //!
@@ -110,7 +111,8 @@ impl RenewalTable {
         self.first_elected.get_or_insert(leadership);
     }
 
-    /// The latest of the `earlier` leaderships that may have served. They are ordered latest first.
+    /// Returns the latest of the `earlier` leaderships that may have served. `earlier` is ordered
+    /// latest first.
     ///
     /// The winner of a contested election can be deposed before it serves, and its first batch can
     /// still commit later. So a leadership in the log may never have served. This process can tell
@@ -166,7 +168,8 @@ impl RenewalTable {
         if self.is_superseded(source.leadership) {
             return UpdateResult::Superseded;
         }
-        // A delayed update of an earlier membership must not replace later ones.
+        // Adopt only a later source, so that a delayed update from an earlier membership cannot
+        // replace newer data.
         if self.source < Some(source) {
             if !whole {
                 return UpdateResult::WantsWhole;
@@ -322,8 +325,8 @@ impl RenewalTable {
         self.renewed.iter().map(|(key, at)| (*key, *at)).collect()
     }
 
-    /// The page of `source`'s renewals after the session `after`, and whether more follow. `None`
-    /// if this node does not have them all yet, or no longer has them.
+    /// Returns the page of `source`'s renewals after the session `after`, and whether more follow.
+    /// `None` if this node does not have them all yet, or no longer has them.
     pub(super) fn page(
         &self,
         source: RenewalSource,
@@ -345,7 +348,7 @@ impl RenewalTable {
         Some((page, has_more))
     }
 
-    /// Answers a new leader on behalf of `node`, this node, and refuses older leaders from now on.
+    /// Answers a new leader, and refuses older leaders from now on. `node` is this node's id.
     /// Returns `None` if there is a later leadership.
     pub(super) fn answer_recovery(
         &mut self,

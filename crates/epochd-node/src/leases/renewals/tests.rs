@@ -1,4 +1,4 @@
-//! Tables and recovery together, without a network.
+//! These tests cover the renewal tables together with the recovery, without a network.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -147,8 +147,8 @@ fn sessions_count_as_renewed_at_a_restart_if_the_majority_needs_that_node() {
     assert_eq!(renewed[&SESSION], ms(1_000), "the others are a majority");
 }
 
-/// When the session counts as renewed, if the rest of the majority is a node that restarted at
-/// 1.3 s.
+/// Returns the time at which the session counts as renewed. The majority consists of `informed`,
+/// and of a node that restarted at 1.3 s.
 fn beside_a_restarted_node(informed: RecoveryAnswer) -> Duration {
     let restarted = from(2, &mut RenewalTable::new(ms(1_300)));
     last_renewed(&[informed, restarted], of_three, FIRST, ms(1_600))[&SESSION]
@@ -211,8 +211,8 @@ fn a_node_passes_over_its_own_leaderships_that_never_served() {
     assert_eq!(renewals.last_to_serve(&led), Some(first));
     assert_eq!(renewals.last_to_serve(&led[..2]), None);
     assert_eq!(after_restart(5), Some(first));
-    // A restarted process cannot know which leaderships have served, neither this node's from
-    // before the restart nor another node's.
+    // A restarted process cannot know which leaderships have served. That holds for this node's
+    // leaderships from before the restart, and for those of other nodes.
     assert_eq!(after_restart(7), Some(next(5)));
     let other = elected(stored_at(20), Leadership { term: 4, node: 1 });
     assert_eq!(other.last_to_serve(&led), Some(next(7)));
@@ -220,7 +220,7 @@ fn a_node_passes_over_its_own_leaderships_that_never_served() {
     renewals.lead(source(5));
     assert_eq!(renewals.last_to_serve(&led), Some(next(5)));
     renewals.lead(source(7));
-    // A leadership that starts serving late does not hide a later one.
+    // An older leadership that starts serving late must not displace a newer one in the result.
     renewals.lead(source(5));
     assert_eq!(renewals.last_to_serve(&led), Some(next(7)));
 }
