@@ -17,7 +17,7 @@ use crate::created::CreatedFolders;
 use crate::first_trust::{OPERATOR_TOKEN_FILE, ROOT_KEY_FILE, TrustArgs};
 use crate::folders::{self, NewFolders, parse_node};
 
-/// The ports of node 1. Node n listens n - 1 ports higher. The bootstrap files fix the ports.
+/// The ports of node 1. The ports of node n are higher by n - 1. The bootstrap files fix the ports.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct FirstPorts {
     /// Node 1's port for clients, chosen when the folders are made. With 0, `epochd dev` takes free
@@ -38,8 +38,8 @@ pub struct FirstPorts {
 }
 
 impl FirstPorts {
-    /// The client, peer and admin ports of the node that comes `n` places after the first. Port 0
-    /// means any free port.
+    /// Returns the client, peer and admin ports of the node that comes `n` places after the first.
+    /// Port 0 means any free port.
     pub fn of_node(self, n: u16) -> anyhow::Result<[u16; 3]> {
         let any = self.client_port.filter(|port| *port == 0);
         let port = |given: Option<u16>, default| match given.or(any).unwrap_or(default) {

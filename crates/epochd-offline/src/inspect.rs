@@ -129,7 +129,7 @@ fn inspect_small_files(
     }
 }
 
-/// The newest state at or below the index asked for.
+/// Holds the newest state found so far whose log index is at most `at_most`.
 struct ReplayBase {
     state: State,
     meta: Option<SnapshotMeta>,

@@ -126,7 +126,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         // here.
         now_ms: now_ms.max(begun_ms),
         // Start the log at an index that is at least the time in milliseconds. That is above every
-        // index of the earlier incarnations, because none of them wrote as much as one entry per
+        // index of the earlier incarnations, because they all wrote less than one entry per
         // millisecond.
         index: meta.index.saturating_add(1).max(begun_ms),
     };
@@ -143,7 +143,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
     Ok(CreatedFolders { folders, advice })
 }
 
-/// What was restored, and which keys the operator must store.
+/// Returns advice for the operator that says what was restored, and which keys must be stored.
 fn advice_on_keys(args: &RestoreArgs, state: &State, root: &RootKey) -> Vec<String> {
     let incarnation = root.incarnation();
     let pin = root.pin();
@@ -228,7 +228,7 @@ fn now_ms(state: &State, wall_ms: u64, min_epoch: Option<Epoch>) -> anyhow::Resu
     }
 }
 
-/// An incarnation that begins at `wall_ms` or later, and is higher than all `others`.
+/// Returns an incarnation that begins at `wall_ms` or later, and is higher than all `others`.
 fn next_incarnation(
     wall_ms: u64,
     others: impl Iterator<Item = Incarnation>,

@@ -1,4 +1,5 @@
-//! Changing the contents of a file that the operator keeps, and nothing else about it.
+//! This file replaces the contents of an operator's file, and preserves the file's links, mode and
+//! owner.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};

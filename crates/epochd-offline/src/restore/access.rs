@@ -70,7 +70,7 @@ pub(super) fn report(state: &State, now_ms: u64, has_new_operator: bool) -> Vec<
     lines
 }
 
-/// A title with the number of items, followed by the first few items.
+/// Returns a title with the number of items, followed by the first few items.
 pub(super) fn list(title: &str, mut items: impl Iterator<Item = String>) -> Vec<String> {
     let first = items.by_ref().take(LISTED_MAX);
     let mut lines: Vec<_> = first.map(|item| format!("    {item}")).collect();
