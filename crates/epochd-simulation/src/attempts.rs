@@ -1,5 +1,5 @@
-//! What the job queue's attempts saw, and the checks of their leases and of promise P7 (the newest
-//! attempt wins).
+//! This file records what the job queue's attempts observed. It checks their leases, and promise P7
+//! (the newest attempt wins).
 
 use epoch_core::{SessionHash, TaskAttempt};
 use epoch_lab::{
@@ -20,8 +20,8 @@ pub(crate) struct Attempts {
     /// after its session was closed.
     pub(crate) ends: Vec<(TaskAttempt, SessionHash, Millis)>,
     answered: Vec<AttemptSuccess>,
-    /// A second copy of the answered opens and grants, in which each call's log index replaces its
-    /// times.
+    /// The answered opens and grants once more, but with each call's log index in place of its
+    /// start and end times.
     logged: Vec<AttemptSuccess>,
 }
 

@@ -1,4 +1,5 @@
-//! The nodes' machines: their disks and clocks, and the real node on each.
+//! This file simulates the nodes' machines. Each has a simulated disk and clocks, and runs a real
+//! node.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -45,8 +46,8 @@ const STORAGE: Storage = Storage {
     log_segment_bytes: 16 << 10,
 };
 
-/// A node's addresses, which are only names in the simulated network. They are loopback addresses
-/// because clients send a token in plaintext only to loopback.
+/// Returns a node's addresses, which are only names in the simulated network. They are loopback
+/// addresses because clients send a token in plaintext only to loopback.
 pub(crate) fn addresses(node: NodeId) -> Addresses {
     Addresses {
         client: format!("127.0.0.{node}:7600"),
@@ -55,8 +56,8 @@ pub(crate) fn addresses(node: NodeId) -> Addresses {
     }
 }
 
-/// Moves each node to the original peer address of the next node, so that every old address reaches
-/// a wrong node.
+/// Returns new addresses in which each node has the original peer address of the next node. So
+/// every old address reaches a wrong node.
 pub(crate) fn rotated_addresses(count: NodeId) -> BTreeMap<NodeId, Addresses> {
     let rotated = |node| Addresses {
         peer: addresses(node % count + 1).peer,
@@ -104,7 +105,8 @@ pub(crate) fn bootstrap_files(
     })
 }
 
-/// A resource's verifier, which trusts the keys of `nodes` and the `restored` keys.
+/// Builds the verifier that a guarded resource would use. It trusts the keys of `nodes`, and the
+/// keys in `restored`.
 pub(crate) fn verifier(nodes: impl Iterator<Item = NodeId>, restored: &[VerifyingKey]) -> Verifier {
     let keys = nodes.map(|node| signing_key(node).verifying_key().clone());
     Verifier::new(CLUSTER, keys.chain(restored.iter().cloned()).collect())
@@ -218,8 +220,8 @@ impl NodeMachine {
         self.seen = Inspection::default();
     }
 
-    /// Ends the process, and changes the stored addresses as `epochd move` does for a cluster that
-    /// still has its original members.
+    /// Ends the process, and stores `moves` on its disk. `epochd move` does the same in a cluster
+    /// that still has its original members.
     pub(crate) fn stop_and_move(&mut self, moves: BTreeMap<NodeId, Addresses>) {
         self.crash(self.disk.restart_process());
         self.heal(self.flush);
@@ -245,7 +247,7 @@ impl NodeMachine {
         self.may_have_failed = true;
     }
 
-    /// A copy of the disk, as a snapshot of its volume would be.
+    /// Copies the disk, as a snapshot of its volume would.
     pub(crate) fn copy_disk(&self) -> SimFs {
         let copy = SimFs::new(self.bootstrap.node);
         copy.create_folder(Path::new(FOLDER)).unwrap();
@@ -269,7 +271,7 @@ fn copy_in(real: &Path, disk: &SimFs, to: &Path) {
     }
 }
 
-/// A node's process, with its listeners for peers and clients.
+/// Runs a node's process, with its listeners for peers and clients.
 async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc<Node>>>) {
     epochd_node::use_tiny_bounds();
     let config = NodeConfig {

@@ -1,4 +1,4 @@
-//! What is the same in every run.
+//! These constants are the same in every run.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::{MachineId, Millis};
 
-/// The first machine that is no node.
+/// The lowest machine id that does not belong to a node.
 pub(crate) const FIRST_WORKER: MachineId = 100;
 
 /// The workers' scopes begin with this.

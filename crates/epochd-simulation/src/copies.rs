@@ -1,4 +1,5 @@
-//! A proxy that repeats some calls of the library's workers, byte for byte, late, and to any node.
+//! This proxy repeats some calls of the workers that use the client library. It sends each copy
+//! byte for byte, after a delay, to a random node.
 
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use crate::network::Network;
 use crate::{MachineId, Millis, recording};
 
 const POLL: Duration = Duration::from_millis(100);
-/// The choices for a copy's longest delay. Most are short, so that most copies arrive while their
-/// grant is still held.
+/// A copy's longest delay is chosen from these values. Most are short, so that most copies arrive
+/// while their grant is still held.
 const DELAYS_MAX: [Millis; 4] = [100, 500, 1_000, 6_000];
 /// The size of gRPC's prefix before each message: a flag and the message's length.
 const PREFIX_BYTES: usize = 5;
@@ -24,7 +25,8 @@ const PREFIX_BYTES: usize = 5;
 /// calls.
 pub(crate) type CallCopy = http::Request<Bytes>;
 
-/// Passes a request on to its node, and copies its messages if they come from a copied machine.
+/// Passes a request on to its node. If the sender is one of the machines whose calls are repeated,
+/// also keeps copies of the request's messages.
 pub(crate) fn tap(
     network: &Network,
     from: MachineId,

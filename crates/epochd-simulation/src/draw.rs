@@ -1,4 +1,4 @@
-//! The scenario of a seed.
+//! This file generates a scenario from a seed.
 //!
 //! Each seed draws a few kinds of faults, and uses only those kinds. An even mix of all kinds would
 //! almost never produce the same two or three faults in a row.
@@ -99,7 +99,7 @@ fn during(random: &mut Rng) -> Range<Millis> {
     at..at + lasts
 }
 
-/// A fault of one machine, which can be either temporary or lasting.
+/// Draws a fault that affects one machine. It is of a kind that can be either temporary or lasting.
 fn machine_fault(random: &mut Rng, nodes: NodeId) -> FaultKind {
     let kinds = [
         FaultKind::Kill,
@@ -148,8 +148,8 @@ fn passing_faults(random: &mut Rng, scenario: &Scenario) -> Vec<Fault> {
         let kind = pick(random, &kinds);
         let during = during(random);
         if random.u8(0..4) < aimed_of_4 {
-            // The fault is armed early, so that the election after one fault can trigger the next
-            // fault.
+            // The fault starts waiting for its trigger early, so that the election that follows one
+            // fault can trigger the next fault.
             let at = pick(random, &[0, FAULTS.start, during.start]);
             return kind.of(
                 Target::At(pick(random, &moments)),
@@ -256,7 +256,7 @@ fn add_laggard(random: &mut Rng, scenario: &mut Scenario) {
 }
 
 /// Adds faults that never end, mostly on a minority of the nodes. If all nodes have such a fault,
-/// the only requirement is that their status is true.
+/// the only requirement is that they report their status correctly.
 fn add_lasting_faults(random: &mut Rng, scenario: &mut Scenario) {
     for _ in 0..random.u64(1..=scenario.nodes / 2) {
         let mut kind = machine_fault(random, scenario.nodes);

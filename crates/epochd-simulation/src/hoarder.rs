@@ -1,5 +1,5 @@
-//! A client that takes more grants than one log entry can release, and then closes its session or
-//! dies.
+//! The hoarder is a client that takes more grants than one log entry can release, and then closes
+//! its session or dies.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A job queue that delivers a few tasks again and again, sometimes out of order. Most attempts
-//! hang but keep renewing their sessions. Each call goes to a random node.
+//! This simulated job queue delivers a few tasks again and again, sometimes out of order. Most
+//! attempts hang but keep renewing their sessions. Each call goes to a random node.
 
 use std::time::Duration;
 

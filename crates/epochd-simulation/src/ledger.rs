@@ -1,4 +1,4 @@
-//! Checks the tenants' calls for linearizability, along the log's order.
+//! Checks that the tenants' calls are linearizable in the order of the log.
 //!
 //! The model runs each write when the first node applies it. A call's answer must equal the model's
 //! answer at some step while the call was in flight: from the last step before the call to the last
@@ -45,7 +45,7 @@ pub(crate) struct Call {
     pub(crate) answered: Option<(usize, Outcome)>,
 }
 
-/// A watch of all the tenants' scopes, over any number of calls.
+/// One watch of all the tenants' scopes. It may be resumed over several calls.
 #[derive(Debug, Clone)]
 pub(crate) struct Watch {
     pub(crate) token: String,
@@ -195,7 +195,7 @@ impl Ledger {
         }
     }
 
-    /// The send times of the calls that renewed a session.
+    /// Returns the send times of the calls that renewed a session.
     fn renewals(&self, id: SessionId) -> impl Iterator<Item = Millis> {
         let renews = move |call: &&Call| match (&call.operation, &call.answered) {
             (Operation::Read(Read::KeepAlive(renewed)), Some((_, Ok(_)))) => *renewed == id,
@@ -256,7 +256,8 @@ impl Ledger {
         })
     }
 
-    /// The kinds of calls with the kinds of their answers, and what the timers did.
+    /// Returns labels for what happened in this run: each kind of call with each kind of answer
+    /// that it got, and what the timers did.
     pub(crate) fn reached(&self) -> BTreeSet<String> {
         let answers = self.calls.iter().filter_map(|call| {
             let asked = match &call.operation {
@@ -296,7 +297,7 @@ fn is_foreign(model: &Model, call: &Call) -> bool {
     owner.is_some() && owner != caller
 }
 
-/// The answer with which the access check refuses a call, or `None` if the check admits it.
+/// Returns the answer with which the access check refuses a call, or `None` if the check admits it.
 fn refusal(model: &Model, call: &Call) -> Option<Outcome> {
     let token = call.token.as_ref()?;
     if !model.has_token(token) {
@@ -311,7 +312,7 @@ fn refusal(model: &Model, call: &Call) -> Option<Outcome> {
 }
 
 impl Write {
-    /// What a command in the log asks for, if it concerns the tenants.
+    /// Converts a command from the log into the model's write, if the command concerns the tenants.
     pub(crate) fn of(command: Command, model: &Model) -> Option<Self> {
         let is_theirs = |id: &OpenId| id.0.as_u64_pair().0 == TENANT_MARK;
         let session = |key: SessionKey| model.session_at(key.index, key.offset);

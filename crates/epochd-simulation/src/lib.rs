@@ -1,4 +1,4 @@
-//! Whole clusters in one thread, from a seed.
+//! This crate simulates whole clusters in one thread. A seed determines each run.
 //!
 //! Nodes, openraft, the log, gRPC and the clients are real. Time, the network and the disks are
 //! simulated. TLS and the state cache are left out.

@@ -40,7 +40,8 @@ struct Session {
     id: SessionId,
     tenant: String,
     has_key: bool,
-    /// For each request id that has ended, the reason why it can no longer yield a grant.
+    /// Maps each request id whose grant or wait has ended to the reason why the id can no longer
+    /// yield a grant.
     spent: BTreeMap<u64, Reason>,
 }
 
@@ -89,7 +90,7 @@ impl Model {
         self.session(id).ok().map(|session| session.tenant.as_str())
     }
 
-    /// The live session that was opened at this log position.
+    /// Returns the live session that was opened at this log position.
     pub(crate) fn session_at(&self, index: u64, offset: u32) -> Option<SessionId> {
         let mut ids = self.sessions.iter().map(|session| session.id);
         ids.find(|id| (id.index, id.offset) == (index, offset))
@@ -115,7 +116,8 @@ impl Model {
         }
     }
 
-    /// The answer that a call gets if it changes nothing. `None` if the call must change something.
+    /// Returns the answer that a call gets if it changes nothing. `None` if the call must change
+    /// something.
     pub(crate) fn read(&self, operation: &Operation) -> Option<Outcome> {
         match operation {
             Operation::Read(read) => Some(self.answer(read)),
@@ -328,7 +330,7 @@ impl Model {
         Ok(self.scope(scope).epoch.max(self.now_ms * 1_024) + 1)
     }
 
-    /// The answer to a request id that is known already.
+    /// Returns the answer to a call that repeats a known request id.
     fn repeat(&self, id: SessionId, request: u64, scope: &Scope) -> Result<Option<Answer>, Reason> {
         if let Some(why) = self.session(id)?.spent.get(&request) {
             return Err(*why);

@@ -246,7 +246,7 @@ impl ConnectionEnd {
     }
 }
 
-/// Connects a node to its peers, with the time limits and the extra round trip of TLS.
+/// Connects a node to its peers. It imitates the time limits and the extra round trip of TLS.
 pub(crate) struct SimDialer(pub(crate) Network, pub(crate) NodeId);
 
 impl std::fmt::Debug for SimDialer {

@@ -1,4 +1,4 @@
-//! Workers that open a session and acquire a new scope in one call. They send that call several
+//! These workers open a session and acquire a new scope in one call. They send that call several
 //! times, to random nodes, and also after they have closed the session.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,8 +54,8 @@ impl OneCallGrants {
     }
 }
 
-/// The part of an Open request that acquires `scope`. It gives the current time as the time of the
-/// first try.
+/// Returns the part of an Open request that acquires `scope`. It gives the current time as the time
+/// of the first try.
 pub(crate) fn first_acquire(caller: &Caller, scope: &str) -> v1::FirstAcquire {
     v1::FirstAcquire {
         scope: scope.to_owned(),

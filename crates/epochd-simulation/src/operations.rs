@@ -1,4 +1,5 @@
-//! The terms in which tenants, the log and the model are compared.
+//! These types describe calls and their results, so that the tenants, the log and the model can be
+//! compared.
 
 use epoch_core::{OpenId, Scope, SessionHash, SessionId};
 use uuid::Uuid;

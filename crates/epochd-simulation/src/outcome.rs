@@ -1,4 +1,4 @@
-//! What must hold once a world's temporary faults are over.
+//! This file checks what must hold once a run's temporary faults are over.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ const LASTING_FAULT_ADDS: Millis = 30_000;
 const FETCHES_WITHIN: (Millis, u64) = (10_000, 20);
 
 impl World<'_> {
-    /// Runs the world until the cluster serves, if it is required to, and until every node has
-    /// reported a true status.
+    /// Runs the world until every node has reported a correct status, and until the cluster serves
+    /// again if it is required to.
     pub(crate) fn resume(&mut self) -> Result<(), String> {
         let scenario = self.scenario;
         let mut within =
@@ -69,7 +69,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// The flush time of a disk that stays slow, if a majority may need that disk.
+    /// If a disk stays slow and a majority may need that disk, returns the disk's flush time.
     fn unavoidable_flush(&self) -> Millis {
         let flushes = self
             .active
@@ -125,9 +125,9 @@ impl World<'_> {
         running.max_by_key(|machine| machine.seen.stored)?.node()
     }
 
-    /// Whether the cluster is required to serve. It is if a majority of the voters is healthy. It
-    /// also is if a majority was lost only through a membership change that the cluster should have
-    /// refused.
+    /// Whether the cluster is required to serve. It must serve if a majority of the voters is
+    /// healthy. It must also serve if the healthy majority was lost only through a membership
+    /// change that the cluster should have refused.
     fn must_serve(&self) -> bool {
         let mut unwell: BTreeSet<NodeId> =
             self.lost().chain(self.stopped.iter().copied()).collect();

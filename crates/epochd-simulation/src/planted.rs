@@ -1,4 +1,4 @@
-//! For each planted bug, a scenario that passes without it, and fails with it.
+//! Each planted bug has a scenario here that passes without the bug, and fails with it.
 //!
 //! Node 1 leads first, and node 2 next. The scenarios for the rules of the model follow the model's
 //! paths. In those scenarios, node 3 is down or cut off before a rollback, because it would
@@ -18,7 +18,7 @@ use crate::world::run;
 const DEPOSED: &str = "grants after its successor";
 const EARLY_LOSS: &str = "P6 no early loss";
 
-/// Two workers that take new scopes from 1.5 s on.
+/// Builds a scenario in which two workers acquire new scopes from 1.5 s on.
 fn scenario<const N: usize>(ends: Millis, faults: [Fault; N]) -> Scenario {
     let mut scenario = Scenario::steady(Pace::default(), ends);
     scenario.workers = 2;
@@ -28,7 +28,7 @@ fn scenario<const N: usize>(ends: Millis, faults: [Fault; N]) -> Scenario {
     scenario
 }
 
-/// One worker that takes the same scope again and again, from 2 s on.
+/// Builds a scenario in which one worker acquires the same scope again and again, from 2 s on.
 fn on_one_scope<const N: usize>(ends: Millis, faults: [Fault; N]) -> Scenario {
     let mut scenario = scenario(ends, faults);
     scenario.workers = 1;
@@ -37,7 +37,7 @@ fn on_one_scope<const N: usize>(ends: Millis, faults: [Fault; N]) -> Scenario {
     scenario
 }
 
-/// One worker that only keeps a session with a TTL of 2 s.
+/// Builds a scenario in which one worker only keeps a session alive. The session's TTL is 2 s.
 fn idle<const N: usize>(ends: Millis, faults: [Fault; N]) -> Scenario {
     let mut scenario = scenario(ends, faults);
     scenario.workers = 1;
@@ -46,7 +46,7 @@ fn idle<const N: usize>(ends: Millis, faults: [Fault; N]) -> Scenario {
     scenario
 }
 
-/// A job queue, whose leader is killed halfway.
+/// Builds a scenario with a job queue, in which the cluster's leader is killed halfway through.
 fn with_jobs() -> Scenario {
     Scenario {
         has_jobs: true,

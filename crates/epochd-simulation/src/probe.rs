@@ -1,4 +1,5 @@
-//! After the faults: whether the cluster serves, and whether each node's status says so.
+//! After the faults, the probe checks whether the cluster serves, and whether each node's status
+//! agrees with that.
 
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ pub(crate) fn job_within(commit_time: Millis) -> Millis {
 pub(crate) struct Damage {
     /// Whether all nodes work. If a lasting fault disables one, the verdict `healthy` is wrong.
     pub(crate) is_whole: bool,
-    /// The flush time of a slow disk that writes may need, or 0.
+    /// If writes may depend on a slow disk, this is that disk's flush time. Otherwise it is 0.
     pub(crate) needed_flush: Millis,
 }
 
@@ -74,8 +75,9 @@ pub(crate) async fn probe(caller: Caller, within: Millis, damage: Damage) {
     join_all((1..=caller.nodes).map(through)).await;
 }
 
-/// Runs a small job through `node`. Returns the node's verdict after the job, if it gives one, and
-/// the job's result. Until a large job has succeeded on some node, a large job runs first.
+/// Runs a small job through `node`. Returns the node's health verdict after the job, if it gives
+/// one, and the job's result. If no large job has succeeded on any node yet, a large job runs
+/// first.
 async fn try_once(
     caller: &Caller,
     node: NodeId,

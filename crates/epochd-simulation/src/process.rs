@@ -1,4 +1,5 @@
-//! One simulated process: a runtime of its own, which runs only while the world steps it.
+//! Each simulated process has its own runtime, which runs only while the world advances the process
+//! by a step.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Once;
@@ -21,7 +22,7 @@ thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// What a simulated node has in place of the program `epochd`.
+/// A simulated node uses this in place of the program `epochd`.
 #[derive(Debug)]
 pub(crate) struct SimulatedProgram;
 
@@ -48,7 +49,7 @@ pub(crate) struct Process {
     pub(crate) paused_until: Millis,
     /// Whether data has arrived for the process.
     pub(crate) is_woken: bool,
-    /// How long after its last step the process gets its next step, unless it is woken.
+    /// The process gets its next step this long after its last step, unless it is woken earlier.
     rest: Millis,
 }
 

@@ -10,7 +10,7 @@ use epochd_machine::{EntryId, Leadership};
 pub(crate) struct RaftRules {
     /// The entries that any node has applied, by index.
     applied: BTreeMap<u64, EntryId>,
-    /// For each leadership, the id of the entry just before that leadership's first entry. With
+    /// Maps each leadership to the id of the entry just before that leadership's first entry. With
     /// this map, the id of a log's last entry determines the ids of all its other entries.
     bases: BTreeMap<Leadership, EntryId>,
     /// The last entry on each node's disk, whether the node runs or not.

@@ -1,4 +1,5 @@
-//! What the nodes applied and what the clients saw, and the checks of the promises.
+//! This file records what the nodes applied and what the clients saw, and checks the promises
+//! against that recording.
 
 use std::cell::RefCell;
 use std::collections::btree_map::Entry;
@@ -32,7 +33,8 @@ const ENDS_MAX: usize = 1_200;
 pub(crate) struct Probes {
     /// Whether every kind of call has worked through some node.
     pub(crate) has_served: bool,
-    /// The nodes whose status has not agreed with a probe yet, and how they differ.
+    /// The nodes whose status has not yet agreed with the result of a probe, each with a
+    /// description of the difference.
     pub(crate) doubted: BTreeMap<NodeId, String>,
 }
 
@@ -91,7 +93,7 @@ pub(crate) struct Recording {
     pub(crate) restored: Option<Incarnation>,
     /// How often a node has applied an expiry.
     pub(crate) expiries: usize,
-    /// The node that began to lead last, and whether it has granted since.
+    /// The node that most recently became leader, and whether it has made a grant since then.
     newest_leader: (NodeId, bool),
     /// Whether, in this step, a node was the first to apply some grant.
     has_granted: bool,
@@ -197,10 +199,10 @@ impl Recording {
         }
     }
 
-    /// Checks after a step of `node` that no leadership begins twice, and that no leader grants
-    /// after a later leader has granted. Promise P1 (epochs are unique and rising) depends on both
-    /// rules. They are checked directly, because breaking one of them breaks P1 only if two clocks
-    /// also happen to stamp the same millisecond.
+    /// Checks after a step of `node` that no leadership begins twice, and that no leader makes a
+    /// grant after a later leader has made one. Promise P1 (epochs are unique and rising) depends
+    /// on both rules. They are checked directly, because breaking one of them breaks P1 only if two
+    /// clocks also happen to stamp the same millisecond.
     pub(crate) fn check_leader(
         &mut self,
         node: NodeId,
@@ -246,9 +248,9 @@ impl Recording {
         }
     }
 
-    /// Checks P4: each certificate verifies, and names its grant's position in the log. Checks P5:
-    /// a resource that sees the certificates in order accepts each new holder's certificate, and
-    /// from then on refuses the earlier ones.
+    /// Checks promise P4: each certificate verifies, and names its grant's position in the log.
+    /// Checks P5: a resource that sees the certificates in order accepts each new holder's
+    /// certificate, and from then on refuses the earlier ones.
     pub(crate) fn check_certificates(
         &self,
         verifier: &Verifier,
@@ -280,7 +282,8 @@ impl Recording {
         Ok(())
     }
 
-    /// Checks P6: if a session has just expired, its worker counts no time left in its lease.
+    /// Checks promise P6 (no early loss of a session): if a session has just expired, its worker
+    /// must not believe that its lease has time left.
     pub(crate) fn check_expiries(&mut self, now: Millis) -> Result<(), String> {
         for key in self.expired.drain(..) {
             if let Some(held) = self.sessions.remove(&key) {
@@ -300,7 +303,8 @@ impl Recording {
         Ok(())
     }
 
-    /// Checks P1 and P2, which also hold across rolled-back disks.
+    /// Checks the promises P1 and P2 about granted epochs. They must hold even if disks were rolled
+    /// back.
     pub(crate) fn check_grants(&self) -> Result<(), String> {
         if let Some(grant) = &self.repeated {
             return Err(format!("P1 unique is broken: {grant} was granted twice"));
@@ -311,7 +315,7 @@ impl Recording {
             .map_err(|broken| broken.to_string())
     }
 
-    /// P3: however often an acquire is retried, it yields one grant at most.
+    /// Checks promise P3: however often an acquire is retried, it yields at most one grant.
     pub(crate) fn check_retries(&self) -> Result<(), String> {
         let mut left = self.acquires.clone();
         for grant in self.logged.keys() {
@@ -332,7 +336,7 @@ impl Recording {
         self.hashes.clear();
     }
 
-    /// The grants that were requested at `since` or later.
+    /// Returns the grants that were requested at `since` or later.
     pub(crate) fn grants_since(&self, since: Millis) -> impl Iterator<Item = &AnsweredGrant> {
         self.answered
             .iter()

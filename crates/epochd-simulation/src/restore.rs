@@ -30,7 +30,7 @@ pub(crate) fn newest_snapshot(disk: &SimFs) -> Vec<u8> {
     disk.read(&newest.expect("no snapshot")).unwrap()
 }
 
-/// The log index of a backup, and the machines of a new incarnation from it.
+/// Restores a backup. Returns the backup's log index, and the machines of the new incarnation.
 pub(crate) fn restore(bytes: Vec<u8>) -> (u64, Vec<(BootstrapFile, NodeMachine)>) {
     let folder = tempfile::tempdir().unwrap();
     let [backup, root, out] = ["backup", "root", "out"].map(|name| folder.path().join(name));

@@ -137,7 +137,7 @@ impl FaultKind {
         }
     }
 
-    /// Whether a node with this fault can store and acknowledge no entry at all.
+    /// Whether this fault keeps a node from storing and acknowledging any entry.
     pub(crate) fn disables(self) -> bool {
         use FaultKind::{FailingDisk, HungDisk, Isolate, Kill, Mute, Pause, PowerCut};
         matches!(
@@ -162,7 +162,8 @@ pub(crate) struct Scenario {
     pub(crate) tenants: u64,
     /// Whether a client holds more grants than one log entry can release.
     pub(crate) has_hoarder: bool,
-    /// Whether a job queue opens sessions for the attempts of its tasks, and workers get a grant in one call.
+    /// Whether the run has a job queue that opens sessions for its tasks' attempts, and workers
+    /// that open a session and acquire a scope in one call.
     pub(crate) has_jobs: bool,
     /// Whether a proxy repeats some of the workers' calls late.
     pub(crate) has_copies: bool,
@@ -170,8 +171,8 @@ pub(crate) struct Scenario {
     /// The run lasts until this time, and then until a new acquire has been granted. Faults that
     /// wait for a `Moment` end by this time.
     pub(crate) ends: Millis,
-    /// Whether, after `ends`, every kind of call must work again and each node's status must be
-    /// true.
+    /// Whether, after `ends`, every kind of call must work again and each node must report a
+    /// correct status.
     pub(crate) is_probed: bool,
     /// How late the timers of an idle process may fire.
     pub(crate) slack: Millis,
@@ -182,7 +183,8 @@ pub(crate) struct Scenario {
 }
 
 impl Scenario {
-    /// Three nodes without faults, and four workers that acquire as fast as they can.
+    /// Builds a scenario with three nodes, no faults, and four workers that acquire as fast as they
+    /// can.
     pub(crate) fn steady(pace: Pace, ends: Millis) -> Self {
         Self {
             seed: 0,
@@ -213,7 +215,7 @@ impl Scenario {
         }
     }
 
-    /// The time of a round trip and a flush, once the temporary faults are over.
+    /// Returns the time of a round trip and a flush, once the temporary faults are over.
     pub(crate) fn commit_time(&self) -> Millis {
         let paces = self.faults.iter().filter_map(|fault| match fault.kind {
             FaultKind::Pace(pace) => Some((fault.at, pace)),

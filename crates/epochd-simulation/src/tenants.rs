@@ -1,4 +1,5 @@
-//! Clients that use the whole API at random, on a few shared scopes, and their operator.
+//! This file has the tenants' clients, which call the whole API at random on a few shared scopes.
+//! It also has the operator who manages their access.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -196,9 +197,9 @@ impl Tenant {
         is_live
     }
 
-    /// Hangs up on a waiting acquire, lets it be granted, and never asks for the outcome. The scope
-    /// belongs to this client alone, because other clients would revoke a shared scope long before
-    /// the cluster ends the unclaimed grant.
+    /// Disconnects from a waiting acquire, lets the acquire be granted, and never asks for the
+    /// outcome. The scope belongs to this client alone, because other clients would revoke a shared
+    /// scope long before the cluster ends the unclaimed grant.
     async fn doze(&mut self, session: SessionId) {
         let machine = self.caller.machine;
         let node = self.caller.any_node();
@@ -374,7 +375,8 @@ async fn reopen(caller: &Caller, board: &Board, tenant: &str) {
     }
 }
 
-/// Watches on one node after another, until the events are gone or the token is refused.
+/// Runs a watch, and resumes it on one node after another. Stops when the watch's next events are
+/// no longer available, or when the token is refused.
 async fn watch(caller: &Caller, token: String) {
     let mut known: Option<(usize, String)> = None;
     loop {

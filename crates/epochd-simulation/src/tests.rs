@@ -52,8 +52,8 @@ fn no_record_write_fails_beside_late_copies_and_a_process_with_another_clock() {
     assert_eq!(recording.failed_calls, 0);
 }
 
-/// Runs `faults` on three nodes that have a leader by `begun`, and expects no ill effect. The workers are
-/// idle for the last 2 s.
+/// Runs `faults` on three nodes, and checks that the faults do no harm. The nodes have a leader by
+/// the time `begun`. The workers are idle for the last 2 s.
 fn is_undisturbed(pace: Pace, begun: Millis, faults: Vec<Fault>) {
     let mut scenario = Scenario::steady(pace, begun + 6_000);
     scenario.work.from = begun;

@@ -1,5 +1,5 @@
-//! Runs one scenario: each millisecond the faults that are due, then the network, then every process
-//! that has something to do.
+//! Runs one scenario. In each simulated millisecond, the world first handles the faults that are
+//! due, then advances the network, and then runs every process that has something to do.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,8 +22,8 @@ use crate::scenario::{Fault, Moment, Pace, Scenario};
 use crate::tenants::{self, Board, Tenant};
 use crate::{MachineId, Millis, copies, history, hoarder, jobs, one_call, workers};
 
-/// Part of the message of a node that stops because a majority has lost entries that the node has
-/// applied.
+/// A node stops if a majority has lost entries that the node has applied. Its message then contains
+/// this text.
 const CONTRADICTED: &str = "the disks of a majority were rolled back";
 
 /// A fault that has begun.
@@ -299,7 +299,8 @@ impl<'a> World<'a> {
             .map(|node| node.consensus.inspect())
             .unwrap_or_default();
         let before = std::mem::replace(&mut machine.seen, seen);
-        // A leadership may begin and end within one step. Then only its first entry shows it.
+        // A leadership may begin and end within one step. Its first log entry is then the only sign
+        // that it existed.
         let has_leaders_entry = seen.stored.is_some_and(|entry| entry.index > 0);
         self.has_had_leader |= seen.leading.is_some() || has_leaders_entry;
         recording::with(|recording| {
@@ -329,7 +330,8 @@ impl<'a> World<'a> {
         Ok((before, seen))
     }
 
-    /// The moments that a step of node `id` has reached, each with the node that it concerns.
+    /// Returns the `Moment`s that occurred in this step of node `id`, each with the node that it
+    /// concerns.
     fn moments(&self, id: NodeId, before: Inspection, seen: Inspection) -> Vec<(Moment, NodeId)> {
         let writer = seen
             .stored

@@ -1,4 +1,5 @@
-//! The workers' record writes, what the nodes have stored, and the comparison.
+//! This file records the workers' record writes and what the nodes have stored, and compares the
+//! two.
 //!
 //! The rules come from the manual, and do not depend on how many calls a node remembers: a write
 //! takes effect at most once, and never after a later write.
