@@ -90,9 +90,9 @@ impl BackupFolder {
         Ok(times.filter(|time_s| *time_s <= latest_s).collect())
     }
 
-    /// Stores a snapshot as the backup of `time_s`, and returns its path. Creates the folder if it
-    /// is missing. Returns `None` if another node has meanwhile added a backup dated `since_s` or
-    /// later.
+    /// Stores a snapshot as the backup for the time `time_s`, and returns its path. Creates the
+    /// folder if it is missing. Returns `None` if another node has meanwhile added a backup dated
+    /// `since_s` or later.
     ///
     /// # Errors
     /// Fails if the disk fails, or if the bytes are not an intact snapshot.

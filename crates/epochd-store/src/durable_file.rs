@@ -8,8 +8,8 @@ use sha2::{Digest as _, Sha256};
 
 use crate::fs::{File, FileSystem, folder_of, read_exact_at};
 
-/// The suffix of a file that is not complete yet. If one exists at start, a crash left it, and it
-/// was never acknowledged.
+/// The suffix of a file that is not complete yet. If such a file exists at start-up, a crash has
+/// left it behind, and its write was never acknowledged.
 pub const TEMP_SUFFIX: &str = ".tmp";
 
 /// Replaces the file `path` atomically and durably: after a crash it has the old contents or the new

@@ -44,8 +44,8 @@ pub trait FileSystem: Debug + Send + Sync {
     /// [`io::ErrorKind::NotFound`] if there is none; otherwise any I/O error from the disk.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// The names of the files in a folder, in byte order. Names that are not UTF-8 are left out:
-    /// the store never makes one.
+    /// Returns the names of the files in a folder, in byte order. Names that are not UTF-8 are left
+    /// out: the store never makes one.
     ///
     /// # Errors
     /// [`io::ErrorKind::NotFound`] if there is no such folder; otherwise any I/O error from the

@@ -55,8 +55,8 @@ pub struct Report {
     pub since_ms: Option<u64>,
     /// Whether the last pruning was caused by the size limit rather than by age.
     pub is_full: bool,
-    /// The ranges of leaf numbers that are missing from the history and are within its bounds,
-    /// latest first.
+    /// The ranges of leaf numbers that the history should have according to its bounds, but lacks.
+    /// The latest range comes first.
     pub lacking: Vec<Range<u64>>,
     /// How many of the lacking leaves come after the oldest leaf that the history has.
     pub missing: u64,
@@ -124,7 +124,7 @@ impl History {
         result
     }
 
-    /// Compresses the queue, and writes the segments that this completes.
+    /// Compresses the queued leaves, and writes each segment that is complete as a result.
     pub fn write(&self) {
         self.with_folder(|_| {});
     }
@@ -140,7 +140,7 @@ impl History {
         self.with_folder(|folder| folder.tend(now_ms, is_low));
     }
 
-    /// The history's condition, as of the last operation on its folder.
+    /// Returns the history's condition, as of the last operation on its folder.
     pub fn report(&self) -> Report {
         self.report.lock().clone()
     }
