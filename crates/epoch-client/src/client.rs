@@ -40,7 +40,7 @@ struct SharedClient {
 }
 
 impl Client {
-    /// A client that tries `endpoints` in turn. It connects on first use.
+    /// Creates a client that tries `endpoints` in turn. It connects on first use.
     ///
     /// Call this within a tokio runtime, which then drives the connections. After that runtime has
     /// shut down, the first call in another runtime reconnects. While the first runtime is merely
@@ -58,8 +58,8 @@ impl Client {
         Ok(Self::over(Arc::new(pool), options))
     }
 
-    /// A client over `pool`. The keepalive task has its own `Client`, so that it does not keep the
-    /// user's client alive.
+    /// Creates a client that uses `pool`. The keepalive task has a separate `Client`, so that the
+    /// task does not keep the user's client alive.
     pub(crate) fn over(pool: Arc<NodePool>, options: Options) -> Self {
         Self(Arc::new(SharedClient {
             transport: ClientTransport::new(pool, options),

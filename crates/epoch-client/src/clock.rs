@@ -14,7 +14,7 @@ const TICK: Duration = Duration::from_millis(250);
 pub struct Clock(Option<Arc<dyn Fn() -> u64 + Send + Sync>>);
 
 impl Clock {
-    /// A test's clock, which calls `read_ms`.
+    /// Creates a clock for tests, which gets the time from `read_ms`.
     pub fn given(read_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(read_ms)))
     }

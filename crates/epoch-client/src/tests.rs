@@ -54,7 +54,7 @@ fn cluster_name(cluster: u8, incarnation: u8) -> epoch_proto::ClusterName {
     name.parse().unwrap()
 }
 
-/// An unsigned certificate with this lifetime.
+/// Builds an unsigned certificate with this lifetime.
 fn certificate_for(lifetime: Duration, name: &str) -> String {
     let claims = format!(
         r#"{{"iat":0,"exp":{},"name":"{name}"}}"#,
@@ -72,12 +72,12 @@ fn session_grant(scope: &str, epoch: u64) -> v1::SessionGrant {
     }
 }
 
-/// A lease clock that follows the runtime's, plus the time spent in suspend.
+/// A lease clock that shows the tokio runtime's time plus the time spent in a simulated suspend.
 #[derive(Debug, Clone, Default)]
 struct SuspendableClock(Arc<AtomicU64>);
 
 impl SuspendableClock {
-    /// Suspends the machine: timers stand still, and the lease clock does not.
+    /// Simulates a suspend of the machine: the lease clock advances by `time`, but timers do not.
     fn suspend(&self, time: Duration) {
         let ms = u64::try_from(time.as_millis()).unwrap();
         self.0.fetch_add(ms, Ordering::Relaxed);
@@ -138,7 +138,7 @@ async fn node_and_session() -> (FakeNode, Session) {
     (node, session)
 }
 
-/// A node, a session, and its grant of the scope `s` at epoch 42.
+/// Starts a node and opens a session that holds the scope `s` at epoch 42.
 async fn node_and_grant() -> (FakeNode, Session, Grant) {
     let (node, session) = node_and_session().await;
     let grant = session.acquire(&scope("s")).await.unwrap();

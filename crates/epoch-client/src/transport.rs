@@ -46,7 +46,8 @@ impl ClientTransport {
         }
     }
 
-    /// The pool, reconnected in the current runtime if its own runtime has shut down.
+    /// Returns the pool. If the pool's runtime has shut down, this first reconnects it in the
+    /// current runtime.
     pub(crate) fn pool(&self) -> Arc<NodePool> {
         let mut pool = lock(&self.pool);
         if pool.runtime_has_ended() && Handle::try_current().is_ok() {

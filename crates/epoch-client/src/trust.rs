@@ -153,7 +153,8 @@ impl SharedFollower {
         }
     }
 
-    /// A random quarter to half of the bundle's `max_age`, so that resources spread their fetches.
+    /// Returns the time until the next fetch: between a quarter and a half of the bundle's
+    /// `max_age`. It is random, so that resources do not all fetch at once.
     fn interval(&self) -> Duration {
         let trust = self.verifier.trust();
         let bundle = trust.as_ref().and_then(Trust::bundle);
@@ -163,8 +164,9 @@ impl SharedFollower {
         spread.build().next().unwrap_or(quarter)
     }
 
-    /// Tries the nodes in turn, starting at a different one each time, until one has a valid chain.
-    /// An on-demand fetch continues until one has a newer chain. Returns whether any was valid.
+    /// Tries the nodes in turn until one has a valid chain, starting at a different node each time.
+    /// An on-demand fetch continues until a node has a newer chain. Returns whether any node's
+    /// chain was valid.
     async fn fetch(&self, number: u64, on_demand: bool) -> bool {
         let mut nodes = self.client.transport().pool().known();
         let first = usize::try_from(number).unwrap_or(0) % nodes.len().max(1);

@@ -93,7 +93,7 @@ impl Watch {
     }
 
     /// Like [`next`](Self::next), but also returns why the epoch [`Event::ended`] has ended, such
-    /// as `ttl` or `stall_limit`. A cluster below format 3 gives none.
+    /// as `ttl` or `stall_limit`. A cluster below format 3 gives no cause.
     pub async fn next_with_cause(&mut self) -> Result<(Event, Option<String>), Error> {
         let (event, ending) = self.next_with_ending().await?;
         Ok((event, ending.cause))

@@ -108,7 +108,8 @@ impl Client {
         }
     }
 
-    /// The current time in microseconds, but higher with each call, even if the clock steps back.
+    /// Returns the current time in microseconds. Each call returns a higher value than the last,
+    /// even if the clock steps back.
     fn write_time_us(&self) -> u64 {
         let now_us = self.transport().options.clock.wall_us();
         self.0.last_write_us.fetch_max(now_us, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Whether a higher attempt of a task has begun.
+//! Finds out whether a higher attempt of a task has begun.
 //!
 //! In the answers to its own calls, a replaced session looks like an expired one. Only reading its
 //! task's state distinguishes the two.
@@ -17,8 +17,9 @@ use crate::error::Error;
 const EXPLAIN_WITHIN: Duration = Duration::from_secs(3);
 
 impl Client {
-    /// The task's highest attempt, if that is above `attempt`. The read is linearizable, and needs no
-    /// session. It sees the tasks of this client's principal, while the cluster remembers them.
+    /// Returns the task's highest attempt, if that is above `attempt`. The read is linearizable,
+    /// and needs no session. It sees the tasks of this client's principal, while the cluster
+    /// remembers them.
     pub async fn replaced_by(&self, attempt: &TaskAttempt) -> Result<Option<AttemptNumber>, Error> {
         let request = v1::GetTaskRequest {
             task: attempt.task.to_string(),

@@ -549,7 +549,7 @@ pub(crate) fn keepalive_stream_ended() -> Status {
     Status::unavailable("the node ended the stream of keepalives")
 }
 
-/// The refusal that a keepalive's answer carries, as the status of a call.
+/// Returns the refusal in a keepalive's answer, converted to a gRPC status.
 pub(crate) fn keepalive_refusal(answer: &KeepAliveResponse) -> Option<Status> {
     let text = answer.reason.as_deref()?;
     let message = answer.message.as_deref();
@@ -560,7 +560,7 @@ pub(crate) fn keepalive_refusal(answer: &KeepAliveResponse) -> Option<Status> {
     })
 }
 
-/// The intent id for the retries of one record write.
+/// Generates the intent id that all tries of one record write share.
 fn call_id() -> String {
     format!("{CALL_ID_PREFIX}{}", Uuid::new_v4())
 }

@@ -1,4 +1,4 @@
-//! A gateway as a grant's barrier.
+//! Raises a gateway's fence to a grant's epoch, which shuts earlier holders out.
 
 use std::time::Duration;
 

@@ -3,13 +3,14 @@
 
 use hyper::Uri;
 
-/// An origin in one form, such as `https://example.org`: lower case, and without a default port.
+/// A normalised origin, such as `https://example.org`. It is in lower case, and omits a default
+/// port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Origin(String);
 
 impl Origin {
-    /// The URL's origin. `None` unless the URL is absolute HTTP, and `None` if it has a user name,
-    /// because parsers disagree on where the host then begins.
+    /// Returns the URL's origin, or `None` if the URL is not an absolute HTTP URL. A URL with a
+    /// user name also gives `None`, because parsers disagree on where its host begins.
     pub(super) fn of(url: &Uri) -> Option<Self> {
         let scheme = url.scheme_str()?;
         let authority = url.authority()?.as_str();

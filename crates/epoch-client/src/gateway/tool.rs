@@ -11,8 +11,9 @@ use crate::session::Grant;
 const PROOF_URL: &str = "https://mcp.invalid/";
 
 impl Grant {
-    /// The `_meta` for one call of `tool` through a gateway: the current certificate, and a proof
-    /// of possession if you give the holder's key. Send it only to a gateway, and do not log it.
+    /// Returns the `_meta` for one call of `tool` through a gateway: the current certificate, and a
+    /// proof of possession if you give the holder's key. Send it only to a gateway, and do not log
+    /// it.
     ///
     /// # Errors
     /// Fails if the grant is lost.

@@ -42,7 +42,7 @@ struct GrantHandle {
 }
 
 impl Grant {
-    /// The grant in the answer to an acquire.
+    /// Builds a `Grant` from the answer to an acquire.
     pub(super) fn from_wire(
         session: Session,
         scope: &Scope,
@@ -273,7 +273,7 @@ impl Drop for GrantHandle {
     }
 }
 
-/// The error for an unusable answer to a call that has succeeded, and so has taken effect.
+/// Builds the error for a call that succeeded, and so took effect, but whose answer is unusable.
 pub(super) fn malformed_grant(fault: WireError) -> Error {
     Error::malformed("a call for a grant", fault).with_outcome_unknown(true)
 }

@@ -96,8 +96,8 @@ impl Session {
         Duration::from_millis(self.shared().lease().ttl_ms())
     }
 
-    /// How long the session lasts if no further keepalive is acknowledged. Until then it cannot
-    /// expire. Zero once it is lost. Reads the clock, like [`Session::loss`].
+    /// Returns how long the session lasts if no further keepalive is acknowledged. The session
+    /// cannot expire sooner. Returns zero once it is lost. Reads the clock, like [`Session::loss`].
     #[must_use]
     pub fn left(&self) -> Duration {
         let shared = &self.handle.shared;
@@ -189,8 +189,8 @@ impl Session {
             .await
     }
 
-    /// The session's waits by request id, each with its place in its queue. Waits are listed after
-    /// grants, so this costs one page for every 1,000 grants.
+    /// Returns the session's waits by request id, each with its place in the scope's queue. Waits
+    /// are listed after grants, so this costs one page for every 1,000 grants.
     ///
     /// # Errors
     /// [`crate::ErrorKind::SessionLost`] once the session is lost.
@@ -227,7 +227,7 @@ impl Session {
         self.handle.closes_on_drop && Arc::strong_count(&self.handle) == 1
     }
 
-    /// The result of `call`, unless the session is lost first.
+    /// Returns the result of `call`, or fails if the session is lost first.
     pub(super) async fn until_lost<T>(
         &self,
         call: impl Future<Output = Result<T, Error>>,

@@ -43,8 +43,8 @@ use crate::transport::options::Options;
 use crate::transport::pool::NodePool;
 use crate::transport::retry::backoff;
 
-/// After a failure, the most keepalives in flight until the new node has served one. That is enough
-/// to test the node, and little load for a cluster without a leader.
+/// After a node has failed, at most this many keepalives are in flight until the next node has
+/// served one. That is enough to test the node, and adds little load to a cluster without a leader.
 const PROBES: usize = 16;
 /// The pause before a keepalive is retried, if the node refused it but served other sessions. That
 /// happens while the session is being expired, or when the node has just lost the leadership.
@@ -75,8 +75,8 @@ struct TrackedSession {
     shared: Arc<SharedSession>,
     pace: KeepalivePace,
     stage: KeepaliveStage,
-    /// Whether keepalives carry the digest of the grants. False until a [`FirstKeepalive::AtOnce`]
-    /// is sent.
+    /// Whether keepalives carry the digest of the grants. For a session that starts with
+    /// [`FirstKeepalive::AtOnce`], this is false until that first keepalive is sent.
     sends_digest: bool,
 }
 
@@ -157,7 +157,7 @@ impl KeepaliveTask {
         }
     }
 
-    /// When there is something to do next.
+    /// Returns the next time at which the task has work to do.
     fn wake_ms(&self) -> Option<u64> {
         let sending = self.schedule.has_ready() && self.room() > 0;
         let resume_ms = sending.then_some(self.resume_ms);
@@ -286,7 +286,7 @@ impl KeepaliveTask {
                     stage => stage,
                 }
             }
-            // A late refusal is ignored: the newer keepalive decides.
+            // Ignore a late refusal, because only the answer to the newer keepalive counts.
             (Some(_), _) if !is_latest => return,
             (Some(_), Some(Reason::SessionStalled)) => {
                 if session.shared.refused_as_stalled(sent.progress) {
@@ -351,7 +351,7 @@ impl KeepaliveTask {
         self.make_ready(|stage| matches!(stage, KeepaliveStage::Idle { stalled: false, .. }));
     }
 
-    /// Sends nothing for a time that grows with each failure in a row.
+    /// Stops sending for a while. The pause grows with each consecutive failure.
     fn pause(&mut self, now_ms: u64) {
         let pause = self.pauses.get_or_insert_with(backoff).next();
         self.resume_ms = now_ms + epoch_clock::ms(pause.unwrap_or(Duration::ZERO));
@@ -374,8 +374,8 @@ impl KeepaliveTask {
         }
     }
 
-    /// Handles what is due by the clock: keepalives, overdue answers, lapsed leases and certificate
-    /// refreshes.
+    /// Handles everything whose time has come: keepalives, overdue answers, lapsed leases and
+    /// certificate refreshes.
     fn work_due(&mut self, now_ms: u64) {
         for id in self.schedule.take_due(now_ms) {
             let Some(session) = self.sessions.get(&id) else {

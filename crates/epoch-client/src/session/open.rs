@@ -33,7 +33,7 @@ pub struct OpenOptions {
 }
 
 impl OpenOptions {
-    /// A session of this TTL, without a stall limit.
+    /// Creates options for a session with this TTL and no stall limit.
     #[must_use]
     pub fn new(ttl: Duration) -> Self {
         Self {
@@ -115,8 +115,8 @@ impl Client {
         Session::open(self.clone(), holder, options, None, Some(attempt)).await
     }
 
-    /// [`Client::resume_session`] for [one attempt of a task](Client::open_attempt). Each attempt
-    /// needs an open id of its own.
+    /// Like [`Client::resume_session`], but for [one attempt of a task](Client::open_attempt). Each
+    /// attempt needs an open id of its own.
     pub async fn resume_attempt(
         &self,
         open_id: OpenId,
@@ -131,7 +131,7 @@ impl Client {
 /// A session that the cluster has opened, and that nothing renews yet.
 pub(super) struct OpenedSession {
     pub(super) session: Session,
-    /// The answer to the Open's acquire.
+    /// The grant, if the Open call included an acquire and its answer contained a grant.
     pub(super) grant: Option<v1::Grant>,
     /// When the Open was first sent, by the lease clock.
     pub(super) sent_ms: u64,
@@ -175,7 +175,8 @@ impl Session {
         if let Some(acquire) = &mut request.acquire {
             acquire.first_sent_ms = epoch_clock::unix_ms();
         }
-        // The lease counts from the first try, which may be the one that opens the session.
+        // Count the lease from the first try, because that try may be the one that opens the
+        // session.
         let sent_ms = client.transport().options.clock.now_ms();
         let opened = match resumed {
             None => open_or_undo(&client, request).await,

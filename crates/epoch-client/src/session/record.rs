@@ -50,7 +50,8 @@ pub struct RecordOptions {
 pub struct RecordWritten {
     /// The record's new revision. Revisions rise with every change of the scope's record.
     pub revision: u64,
-    /// The intent had taken effect before, with this revision; nothing was changed now.
+    /// Whether this intent had already taken effect. If so, `revision` is from that earlier write,
+    /// and this call changed nothing.
     pub replayed: bool,
 }
 
@@ -61,7 +62,8 @@ pub struct RecordDeleted {
     pub revision: u64,
     /// Whether there was a value.
     pub deleted: bool,
-    /// The intent had taken effect before, with this revision; nothing was changed now.
+    /// Whether this intent had already taken effect. If so, `revision` is from that earlier
+    /// deletion, and this call changed nothing.
     pub replayed: bool,
 }
 

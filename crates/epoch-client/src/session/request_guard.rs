@@ -1,4 +1,5 @@
-//! What becomes of an acquire's request ids when it ends, or when its future is dropped.
+//! Decides what happens to an acquire's request ids when the acquire ends, or when its future is
+//! dropped.
 //!
 //! Invariant: a dropped wait is cancelled. Otherwise the session could be granted a scope that
 //! nobody here waits for, and block the queue.

@@ -20,8 +20,8 @@ const PENDING_MAX: usize = 1_024;
 /// The first id of a new session.
 pub(super) const FIRST_REQUEST_ID: u64 = 1;
 
-/// Exactly what one request id stands for. The wait is not part of it, because it shrinks with
-/// every try.
+/// The parameters that identify an acquire, for which one request id stands. The wait time is not
+/// among them, because it shrinks with every try.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct AcquireKey {
     pub(super) scopes: Vec<Scope>,
@@ -37,7 +37,8 @@ impl AcquireKey {
     }
 }
 
-/// A session's next unused request id, and the first ids of its acquires of unknown outcome.
+/// Holds a session's next unused request id, and the first request id of each acquire whose outcome
+/// is unknown.
 #[derive(Debug)]
 pub(super) struct RequestIds {
     next: AtomicU64,
@@ -73,7 +74,8 @@ impl RequestIds {
         self.next.fetch_add(count, Ordering::Relaxed)
     }
 
-    /// Keeps the first id of an acquire whose outcome is unknown, for the next identical one.
+    /// Keeps the first request id of an acquire whose outcome is unknown, so that the next
+    /// identical acquire reuses it.
     pub(super) fn put_back(&self, key: &AcquireKey, first: u64) {
         let mut pending = lock(&self.pending);
         if pending.len() < PENDING_MAX {

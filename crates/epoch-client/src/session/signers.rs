@@ -18,7 +18,8 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::session_state::session::SharedSession;
 
-/// How often a client with grants reads the newest bundle: less often than it renews a 10 s lease.
+/// How often a client that holds grants reads the newest bundle. This is less often than it renews
+/// a 10 s lease.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The state of one client's checks of signing keys.

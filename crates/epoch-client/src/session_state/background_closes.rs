@@ -18,7 +18,7 @@ use crate::sync::{lock, spawn_cleanup};
 pub(crate) struct BackgroundCloses {
     /// One token for each close, oldest first. It is cancelled when the close ends.
     ends: Mutex<VecDeque<CancellationToken>>,
-    /// Of the Close calls that have failed, the one whose session expires last.
+    /// The failed Close call whose session expires last, if any Close call has failed.
     failed: Arc<Mutex<Option<FailedClose>>>,
 }
 
@@ -36,7 +36,8 @@ impl FailedClose {
 }
 
 impl BackgroundCloses {
-    /// Closes a session with this TTL. The returned token is cancelled when the close ends.
+    /// Closes a session in the background, given the session's TTL. The returned token is cancelled
+    /// when the close ends.
     pub(crate) fn spawn<T>(
         &self,
         ttl_ms: u64,

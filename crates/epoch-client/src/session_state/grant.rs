@@ -40,7 +40,7 @@ impl GrantIdentity {
     }
 }
 
-/// What an acquire chooses for each of its grants.
+/// The options of an acquire that apply to each of its grants.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct GrantOptions {
     pub(crate) audience: Vec<String>,
@@ -63,7 +63,7 @@ pub(crate) struct SharedGrant {
     pub(crate) write_turn: WriteTurn,
 }
 
-/// The state by which the record writes of one grant take turns.
+/// The shared state that makes the record writes of one grant run one at a time.
 #[derive(Debug, Default)]
 pub(crate) struct WriteTurn {
     /// The request id of the last write. A write holds this lock until it is answered, so the
@@ -102,8 +102,8 @@ impl SharedGrant {
         self.lost.is_cancelled()
     }
 
-    /// Why the grant itself was lost. `None` if it is not lost, or is lost only because its session
-    /// is.
+    /// Returns why the grant itself was lost. Returns `None` if the grant is not lost, or is lost
+    /// only because its session is lost.
     pub(crate) fn own_loss(&self) -> Option<GrantLoss> {
         self.loss.get().copied()
     }

@@ -17,7 +17,8 @@ pub(crate) struct KeepaliveHandle<S> {
     denied: Arc<AtomicBool>,
 }
 
-/// When a session's first keepalive is sent. From then on its stream carries its loss notices.
+/// When a session's first keepalive is sent. From then on, the keepalive stream carries the
+/// session's loss notices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FirstKeepalive {
     /// Send it at once, and without a digest, because an acquire may be in flight.
@@ -36,7 +37,7 @@ pub(crate) enum KeepaliveCommand<S> {
 }
 
 impl<S> KeepaliveHandle<S> {
-    /// A handle, and the receiver to give to the task.
+    /// Creates a handle, and the receiver from which the task reads the handle's commands.
     pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<KeepaliveCommand<S>>) {
         // The queue is bounded in practice by the number of sessions, with a few commands for each.
         let (commands, receiver) = mpsc::unbounded_channel();
@@ -56,7 +57,7 @@ impl<S> KeepaliveHandle<S> {
         self.denied.load(Ordering::Relaxed)
     }
 
-    /// Returns false if the task has ended.
+    /// Hands a session to the keepalive task. Returns false if the task has ended.
     #[must_use]
     pub(crate) fn track(&self, session: S, first: FirstKeepalive) -> bool {
         let track = KeepaliveCommand::Track(session, first);
@@ -67,7 +68,7 @@ impl<S> KeepaliveHandle<S> {
         self.send(KeepaliveCommand::Forget(id));
     }
 
-    /// Reschedules a session that may now have something due earlier.
+    /// Makes the task reschedule a session, because work for that session may now be due earlier.
     pub(crate) fn wake(&self, id: SessionId) {
         self.send(KeepaliveCommand::Wake(id));
     }

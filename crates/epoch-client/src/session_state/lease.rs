@@ -1,4 +1,4 @@
-//! How long a session may be relied on, and when to renew it: arithmetic over the lease clock.
+//! Computes, on the lease clock, how long a session may be relied on and when to renew it.
 //!
 //! Invariant: the lease ends in the client before it ends in the cluster. Otherwise the cluster
 //! could grant a scope to a successor while this holder still works. A guard would refuse its late
@@ -27,7 +27,8 @@ const SLOT_MS: u64 = 100;
 /// The client's view of a session's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LocalLease {
-    /// When the last acknowledged keepalive, or else the open, was sent.
+    /// When the last acknowledged keepalive was sent. Until one is acknowledged, this is when the
+    /// Open call was sent.
     sent_ms: u64,
     ttl_ms: u64,
 }
@@ -68,8 +69,8 @@ impl LocalLease {
         self.left_ms(now_ms) == 0
     }
 
-    /// The lease after the keepalive sent at `sent_ms` was acknowledged. A late acknowledgement
-    /// never shortens it.
+    /// Returns the lease as renewed by the acknowledgement of a keepalive that was sent at
+    /// `sent_ms`. A late acknowledgement never shortens the lease.
     #[must_use]
     pub(crate) fn renewed(self, sent_ms: u64) -> Self {
         Self {
@@ -79,8 +80,8 @@ impl LocalLease {
     }
 }
 
-/// When a session's keepalives are due: in one random slot of each period. So sessions spread out
-/// again even after a failover made them all send at once.
+/// Decides when a session's keepalives are due. Each session uses one randomly chosen slot of the
+/// period, so sessions spread out again even after a failover made them all send at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeepalivePace {
     period_ms: u64,

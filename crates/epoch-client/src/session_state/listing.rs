@@ -1,4 +1,5 @@
-//! When to list a session's grants after a keepalive has found a different digest.
+//! Decides when to list a session's grants, after a keepalive has shown that the client's digest of
+//! them differs from the cluster's.
 //!
 //! Invariant: at most one listing is in flight, and the client remembers the grants that end during
 //! it. The listing's pages may still show those grants, which would otherwise come back as
@@ -20,9 +21,10 @@ const SKIPS_MAX: u32 = 64;
 #[derive(Debug, Default)]
 pub(super) struct ListingState {
     in_flight: bool,
-    /// Consecutive listings that explained nothing.
+    /// How many listings in a row have not explained the digest mismatch.
     futile_count: u32,
-    /// Mismatches still to ignore, as long as the digest is unchanged since the last listing.
+    /// How many more digest mismatches to ignore, provided that the digest has not changed since
+    /// the last listing.
     skips_left: u32,
     /// The value of `changes` at the last keepalive, at the keepalive with the mismatch, and at the
     /// last listing.
@@ -43,7 +45,7 @@ impl ListingState {
         self.skips_left = 0;
     }
 
-    /// Returns whether a listing begins.
+    /// Records a digest mismatch. Returns whether the caller should now list the grants.
     pub(super) fn digest_differs(&mut self, changes: u64) -> bool {
         if self.in_flight {
             return false;

@@ -86,7 +86,7 @@ impl GrantRegistry {
         self.changes += 1;
     }
 
-    /// Grants that never had a handle here, by scope.
+    /// Returns the grants that have never had a handle in this process, ordered by scope.
     pub(crate) fn unclaimed(&self) -> Vec<Holding> {
         let unclaimed = self
             .detached
@@ -123,8 +123,8 @@ impl GrantRegistry {
             .collect()
     }
 
-    /// Adds an acquired grant, or gives a live one a new handle. Of two grants of one scope, the
-    /// one with the lower epoch is lost.
+    /// Adds an acquired grant, or gives a new handle to a grant that is already live. If the
+    /// session then has two grants of one scope, the one with the lower epoch is marked as lost.
     pub(crate) fn insert(&mut self, grant: &Arc<SharedGrant>, handle: Weak<AnyHandle>) {
         let key = grant.key();
         if self.lost_early.contains(&key) {
@@ -299,7 +299,8 @@ impl GrantRegistry {
         self.refreshes.first().map(|(at_ms, _)| *at_ms)
     }
 
-    /// Takes the grants whose refresh is due. The caller schedules their next one.
+    /// Removes and returns the grants whose certificate refresh is due. The caller schedules each
+    /// grant's next refresh.
     pub(crate) fn take_refreshes(&mut self, now_ms: u64) -> Vec<Arc<SharedGrant>> {
         let mut due = Vec::new();
         while self.refresh_ms().is_some_and(|at_ms| at_ms <= now_ms)

@@ -33,7 +33,8 @@ pub(crate) struct SharedSession {
     loss: OnceLock<Loss>,
     closed_in_cluster: AtomicBool,
     registry: Mutex<GrantRegistry>,
-    /// The progress mark, if the session has a stall limit.
+    /// A counter of the session's progress reports. It exists only if the session has a stall
+    /// limit.
     progress: Option<AtomicU64>,
     /// Whether the last keepalive was refused as stalled.
     stalled: AtomicBool,
@@ -90,8 +91,8 @@ impl SharedSession {
 
     pub(crate) fn report_progress(&self) {
         if let Some(progress) = &self.progress {
-            // `SeqCst` here and in `refused_as_stalled`: at least one of the two sees the other's
-            // write.
+            // Use `SeqCst` here and in `refused_as_stalled`, so that at least one of the two
+            // methods sees the other's write.
             progress.fetch_add(1, Ordering::SeqCst);
             if self.stalled.swap(false, Ordering::SeqCst) {
                 self.keepalives.wake(self.id);
@@ -160,7 +161,7 @@ impl SharedSession {
         }
     }
 
-    /// The loss, after checking the lease against the clock.
+    /// Checks the lease against the clock, and then returns why the session is lost, if it is.
     pub(crate) fn current_loss(&self) -> Option<Loss> {
         if self.loss.get().is_none() && self.lease().is_lapsed(self.clock.now_ms()) {
             let cause = if self.keepalives.is_denied() {

@@ -18,7 +18,7 @@ fn node_of(cluster: ClusterName) -> FakeNode {
     node
 }
 
-/// A node that names cluster 10 only in its trust bundle.
+/// Starts a node of an older version, which names its cluster (number 10) only in its trust bundle.
 fn older_node(incarnation: u8) -> FakeNode {
     let node = FakeNode::start();
     node.script().cluster = None;

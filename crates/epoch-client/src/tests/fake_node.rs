@@ -52,7 +52,8 @@ pub(super) enum FakeReply {
 /// What a node sends in a watch. After the last step it is silent.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum WatchStep {
-    /// The cursors of some events, and the answer's own cursor.
+    /// The node sends an answer. The fields are the cursors of its events, and the cursor of the
+    /// answer itself.
     Events(&'static [&'static str], &'static str),
     Fail(Reason),
     End,
@@ -74,7 +75,8 @@ pub(super) struct NodeScript {
     pub(super) down: bool,
     /// Whether requests to connect get no answer.
     pub(super) drops_packets: bool,
-    /// Whether a stream of batched calls gets no answer. Otherwise it is refused, as by an older node.
+    /// If true, a stream of batched calls gets no answer. If false, the node refuses the stream, as
+    /// an older node would.
     pub(super) swallows_batches: bool,
     /// The cluster that the node's health check names. `None` for an older node.
     pub(super) cluster: Option<ClusterName>,
@@ -83,9 +85,11 @@ pub(super) struct NodeScript {
     /// Closes the open connections.
     hang_up: CancellationToken,
     pub(super) connects: usize,
-    /// Whether an open's answer lacks its task and attempt, as an older node's does.
+    /// Whether the answer to an Open call omits the task and attempt, as an older node's answer
+    /// does.
     pub(super) ignores_attempts: bool,
-    /// Whether an open's acquire is granted. An older node ignores it.
+    /// Whether the node grants the acquire that an Open call includes. An older node ignores that
+    /// acquire.
     pub(super) grants_at_open: bool,
     /// The highest attempt of every task.
     pub(super) attempt: u64,
@@ -106,7 +110,7 @@ pub(super) struct NodeScript {
     pub(super) always_differs: bool,
     /// If set, a listing waits for a permit after it has been read.
     pub(super) listing_gate: Option<Arc<Semaphore>>,
-    /// Whether a keepalive that repeats `served_mark` is refused as stalled.
+    /// Whether the node refuses a keepalive as stalled if its progress mark equals `served_mark`.
     pub(super) wants_progress: bool,
     pub(super) served_mark: Option<u64>,
     /// The steps for each successive watch. Further watches are silent.
@@ -124,7 +128,7 @@ pub(super) struct FakeNode {
     connections: mpsc::UnboundedSender<io::Result<DuplexStream>>,
 }
 
-/// Answers health checks only with the names of the cluster and the leader.
+/// A health service whose answers carry only the names of the cluster and of the leader.
 #[derive(Debug, Clone)]
 struct FakeHealth(FakeNode);
 
@@ -160,7 +164,7 @@ impl<B> tonic::codegen::Service<http::Request<B>> for FakeHealth {
 }
 
 impl FakeNode {
-    /// A node in memory that serves every call until its script says otherwise.
+    /// Starts an in-memory node, which serves every call until its script says otherwise.
     pub(super) fn start() -> Self {
         static NUMBER: AtomicU64 = AtomicU64::new(1);
         let name = format!("node-{}.invalid:1", NUMBER.fetch_add(1, Ordering::Relaxed));
@@ -329,7 +333,8 @@ impl FakeNode {
         Ok(self.respond(answer))
     }
 
-    /// The answer to a keepalive and its delay in milliseconds, unless it is lost.
+    /// Returns the answer to a keepalive and its delay in milliseconds, or `None` if the answer is
+    /// to be lost.
     fn keepalive(&self, request: KeepAliveRequest) -> Option<(v1::KeepAliveResponse, u64)> {
         let reply = self.record(request.clone());
         let mut script = self.script();

@@ -1,4 +1,4 @@
-//! The gateway layer over a scripted HTTP client, which opens no connection.
+//! This file tests the gateway layer on top of a scripted HTTP client, which opens no connection.
 
 use std::future::ready;
 use std::io;
@@ -17,7 +17,8 @@ type Answer = io::Result<Response<String>>;
 type Http = GatewayService<BoxCloneService<Request<String>, Response<String>, io::Error>>;
 type Sent = Arc<Mutex<Vec<Request<String>>>>;
 
-/// An HTTP client that answers with `answer`, which gets the request's number, from 1.
+/// Builds an HTTP client that calls `answer` for each request, passing the request's number (from
+/// 1).
 fn scripted(
     grant: &Grant,
     answer: impl Fn(usize) -> Answer + Clone + Send + 'static,

@@ -50,7 +50,7 @@ async fn the_drop_repeats_a_release_only_if_it_was_abandoned_or_failed() {
     }
 }
 
-/// A second handle to the grant of `node_and_grant`.
+/// Returns a second handle to the grant that `node_and_grant` made.
 async fn adopt_again(node: &FakeNode, session: &Session) -> Grant {
     node.script().grants = vec![session_grant("s", 42)];
     session.adopt(&scope("s")).await.unwrap().unwrap()
@@ -79,7 +79,8 @@ async fn a_release_that_takes_effect_late_ends_a_handle_adopted_meanwhile() {
     assert_eq!(again.loss(), Some(GrantLoss::Released));
 }
 
-/// A grant with the certificate `first`. The node has the certificate `second` ready.
+/// Acquires a grant with the certificate `first`. The node will return the certificate `second` for
+/// a refresh.
 async fn certified(replies: &[FakeReply]) -> (FakeNode, Grant) {
     let (node, session) = node_and_session().await;
     node.reply::<CertifyRequest>(replies);

@@ -1,4 +1,5 @@
-//! The loss signal: it comes before the cluster can grant the scopes again, and not much earlier.
+//! This file tests that the loss signal comes before the cluster can grant the scopes again, but
+//! not much earlier.
 
 use super::*;
 
@@ -61,8 +62,8 @@ async fn the_answer_to_a_timed_out_keepalive_counts_from_its_own_sending() {
 
 #[tokio::test(start_paused = true)]
 async fn round_trips_of_up_to_a_third_of_the_ttl_lose_nothing() {
-    // With 40 sessions, there are more than twice as many keepalives as a new stream allows as
-    // probes.
+    // With 40 sessions, the number of keepalives is more than twice the limit for probes on a new
+    // stream.
     for count in [1, 40] {
         for (ttl_ms, round_trips) in [
             (1_000, [20, 150, 250, 330]),
@@ -218,7 +219,8 @@ async fn a_short_suspend_loses_nothing() {
     assert_eq!(session.loss(), None);
 }
 
-/// A session with a stall limit, on a node that serves a keepalive only with a new progress mark.
+/// Opens a session with a stall limit. Its node serves a keepalive only if the keepalive has a new
+/// progress mark.
 async fn with_stall_limit() -> (FakeNode, Session) {
     let node = FakeNode::start();
     node.script().wants_progress = true;

@@ -16,7 +16,7 @@ fn end(node: &FakeNode, name: &str) {
     node.script().grants.retain(|grant| grant.scope != name);
 }
 
-/// A node that compares digests, and a session that holds a, b and c.
+/// Starts a node that compares digests, and opens a session that holds the scopes a, b and c.
 async fn held() -> (FakeNode, Session, [Grant; 3]) {
     let (node, session) = node_and_session().await;
     node.script().compares = true;
@@ -89,7 +89,7 @@ async fn exactly_the_grants_that_are_gone_are_lost() {
     settle().await;
     assert_eq!((a.loss(), c.loss()), (None, None));
     assert_eq!(session.loss(), None);
-    // One page of two rows; after that the digests match.
+    // The client has read one page of two rows. After that the digests match.
     assert_eq!(pages(&node), 1);
     drop(b);
     settle().await;
@@ -141,12 +141,12 @@ async fn a_listing_neither_loses_nor_revives_what_changed_while_it_was_read() {
     let (node, session, [a, b, c]) = held().await;
     node.reply::<ReleaseRequest>(&[Serve, Refuse(Reason::Internal)]);
     end(&node, "b");
-    // The listing has a and c.
+    // The listing shows the grants of a and c.
     let gate = pause_listing(&node).await;
     c.release().await.unwrap();
     end(&node, "c");
     let d = acquire(&node, &session, "d", 45).await;
-    // The node still counts e, so it must stay in the digest.
+    // The node still lists the grant of e, so that grant must stay in the digest.
     let e = acquire(&node, &session, "e", 46).await;
     e.release().await.unwrap_err();
     gate.add_permits(1);
@@ -174,7 +174,8 @@ async fn an_unexplained_mismatch_is_listed_ever_more_rarely_until_the_grants_cha
     node.script().always_differs = true;
     let keepalives = node.count::<KeepAliveRequest>();
     node.received::<KeepAliveRequest>(keepalives + 40).await;
-    // Two pages for each listing: after the 1st, 3rd, 6th, 11th, 20th and 37th answer.
+    // Each listing reads two pages. Listings follow the 1st, 3rd, 6th, 11th, 20th and 37th
+    // keepalive answer.
     let listings = pages(&node) / 2;
     assert!((4..=7).contains(&listings), "{listings}");
     let d = acquire(&node, &session, "d", 45).await;

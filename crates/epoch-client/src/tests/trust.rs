@@ -30,7 +30,7 @@ fn root(incarnation: u8) -> RootKey {
     RootKey::from_seed(cluster, incarnation, &[100; 32]).unwrap()
 }
 
-/// Bundle keys from pairs of a node id and a key's number.
+/// Builds bundle keys from (node id, key number) pairs.
 fn keys(of: &[(u64, u8)]) -> Vec<BundleKey> {
     let key = |(node, key_number): &(u64, u8)| BundleKey {
         node: *node,
@@ -40,7 +40,7 @@ fn keys(of: &[(u64, u8)]) -> Vec<BundleKey> {
     of.iter().map(key).collect()
 }
 
-/// An incarnation's first bundle: nodes 1, 2 and 3 with the keys 1, 2 and 3.
+/// Builds an incarnation's first bundle, in which nodes 1, 2 and 3 have the keys 1, 2 and 3.
 pub(super) fn first(incarnation: u8) -> SignedBundle {
     let terms = FirstTerms {
         issued_at_s: now_s(),
@@ -51,7 +51,7 @@ pub(super) fn first(incarnation: u8) -> SignedBundle {
     root(incarnation).sign_first(terms, keys).unwrap()
 }
 
-/// The next bundle, with other keys, signed by two nodes.
+/// Builds the successor of `current`, with the keys in `with` and the signatures of two nodes.
 fn next(current: &Bundle, with: &[(u64, u8)], signers: [u8; 2]) -> SignedBundle {
     let issued_at_s = current.terms().issued_at_s;
     let payload = current.next(issued_at_s, keys(with)).unwrap().to_json();
@@ -63,7 +63,7 @@ fn next(current: &Bundle, with: &[(u64, u8)], signers: [u8; 2]) -> SignedBundle 
     SignedBundle::from_parts(payload, signatures).unwrap()
 }
 
-/// Two bundles: in the second one, node 1 has the key 4 in place of 1.
+/// Builds two consecutive bundles. In the second, node 1 has key 4 instead of key 1.
 fn rotated() -> [SignedBundle; 2] {
     let first = first(1);
     let second = next(first.bundle(), &[(1, 4), (2, 2), (3, 3)], [1, 2]);
@@ -83,7 +83,8 @@ fn for_an_hour(jti: &str) -> Validity {
     }
 }
 
-/// A certificate signed by the key of `key_number`, for an epoch that is `ahead_ms` in the future.
+/// Builds a certificate that key `key_number` signs. The time in its epoch is `ahead_ms` in the
+/// future.
 fn certificate(incarnation: u8, key_number: u8, ahead_ms: u64) -> String {
     let pin = root(incarnation).pin();
     let fence = Fence {
@@ -104,7 +105,7 @@ async fn start(nodes: &[&FakeNode], settings: TrustSettings) -> TrustFollower {
     started.unwrap()
 }
 
-/// A node that serves `chain`, and a follower of it.
+/// Starts a node that serves `chain`, and a `TrustFollower` that fetches from that node.
 async fn following(chain: &[&SignedBundle]) -> (FakeNode, TrustFollower) {
     let node = FakeNode::start();
     serve(&node, chain);
@@ -121,7 +122,7 @@ fn sequence(follower: &TrustFollower) -> u64 {
     trust.bundle().unwrap().rank().sequence
 }
 
-/// Why a certificate does not verify now; `None` if it does.
+/// Returns why a certificate fails to verify now, or `None` if it verifies.
 async fn rejection(follower: &TrustFollower, token: &str) -> Option<VerifyError> {
     follower.verify(token, unix_ms()).await.err()
 }

@@ -1,4 +1,4 @@
-//! Watches: each event once and in order, whatever breaks.
+//! This file tests that a watch delivers each event once and in order, whatever fails.
 
 use super::fake_node::WatchStep::{self, End, Events, Fail};
 use super::*;
@@ -9,7 +9,8 @@ const NO_LEADER: WatchStep = Fail(Reason::NoLeader);
 const EVENT: WatchStep = Events(&["7.1"], "7.1");
 const COMPACTED: ErrorKind = ErrorKind::Refused(Reason::WatchCompacted);
 
-/// Nodes that each send these steps in their successive watches.
+/// Starts one node for each element of `watches`. The element lists the steps that the node sends
+/// in each successive watch.
 fn nodes_with<const N: usize>(watches: [&[&[WatchStep]]; N]) -> [FakeNode; N] {
     watches.map(|watches| {
         let node = FakeNode::start();
@@ -30,7 +31,8 @@ async fn next_cursor(watch: &mut Watch) -> String {
     watch.next().await.unwrap().cursor.to_string()
 }
 
-/// The cursor of each watch that the node received; empty for none.
+/// Returns the starting cursor of each watch that the node received, or an empty string for a watch
+/// without a cursor.
 fn resumed_after(node: &FakeNode) -> Vec<String> {
     node.each(|request: WatchRequest| request.after.unwrap_or_default())
 }

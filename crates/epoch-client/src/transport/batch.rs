@@ -46,9 +46,9 @@ struct BatchState {
 pub(super) struct BatchedTry {
     pub(super) batcher: Arc<Batcher>,
     pub(super) deadline: Instant,
-    /// When to stop waiting for the batch's answer. It is set only if the try's own time-out is
-    /// extended by a wait for a scope. A node never holds a batched call, so that time-out would be
-    /// too long.
+    /// When to stop waiting for the batch's answer. This is set only for a call that may wait for a
+    /// scope. Such a call's time-out includes the wait, which is too long here, because a node
+    /// never makes a batched call wait.
     pub(super) given_up: Option<Instant>,
     pub(super) sent: SentMark,
 }
@@ -135,7 +135,8 @@ impl Batcher {
                 .spawn(Arc::clone(self).send_all(calls));
             queue
         });
-        // If the runtime has shut down, the caller learns that from its dropped sender.
+        // Ignore errors: if the runtime has shut down, the call is dropped, and its caller notices
+        // that the reply channel has closed.
         drop(queue.send(call));
     }
 
@@ -162,7 +163,8 @@ impl Batcher {
     }
 }
 
-/// The calls for one message. This waits for no timer, only for callers that are ready to run.
+/// Collects the calls for one message. This never waits for a timer; it only lets callers that are
+/// ready to run add their calls.
 async fn gather(first: Queued, queue: &mut mpsc::UnboundedReceiver<Queued>) -> Vec<Queued> {
     let mut bytes = first.0.encoded_len();
     let mut calls = vec![first];

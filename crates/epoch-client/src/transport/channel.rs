@@ -23,7 +23,8 @@ use super::status::within;
 use super::token::Token;
 use crate::sync::lock;
 
-/// How many connections to a silent load balancer are started within the time-out of one try.
+/// While a load balancer gives no answer, this many connections to it are started within the
+/// time-out of one try.
 const CONNECTIONS_PER_TRY: u32 = 4;
 
 /// What the channels to one node share.
@@ -71,7 +72,7 @@ struct SharedChannel {
     latest: Mutex<Option<Opening>>,
 }
 
-/// The result of a try to open a connection, once it has one.
+/// Receives the result of a try to open a connection. The value is `None` until the try has ended.
 type Opening = watch::Receiver<Option<Result<GreetedConnection, Status>>>;
 
 #[derive(Debug, Clone)]
@@ -96,7 +97,7 @@ impl Channel {
         Self { shared, sent: None }
     }
 
-    /// A clone whose calls set `sent`.
+    /// Returns a clone of the channel that sets `sent` when it hands a call to a connection.
     pub(super) fn marking(&self, sent: &SentMark) -> Self {
         Self {
             shared: Arc::clone(&self.shared),

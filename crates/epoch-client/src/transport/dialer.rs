@@ -114,7 +114,7 @@ impl Dialer {
     }
 }
 
-/// The failure of a call that was not sent.
+/// Builds the status for a call that was not sent, because there was no connection.
 pub(super) fn not_connected(cause: impl Into<Cause>) -> Status {
     let cause = ConnectError(cause.into());
     let mut status = Status::unavailable(cause.to_string());
@@ -134,7 +134,7 @@ impl Connection {
         self.sender.is_closed()
     }
 
-    /// Sends a request. The error returns the request if no part of it was sent.
+    /// Sends a request. If no part of it was sent, the error contains the request.
     pub(super) fn send(
         &mut self,
         mut request: Request<Body>,

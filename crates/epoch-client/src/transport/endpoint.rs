@@ -66,8 +66,8 @@ impl Endpoint {
         self.host().eq_ignore_ascii_case("localhost") || address.is_ok_and(|ip| ip.is_loopback())
     }
 
-    /// The endpoint in a leader hint from this node, with this endpoint's scheme. Only a bare
-    /// `host:port` is accepted: a hint never chooses a scheme or a path.
+    /// Parses a leader hint that this node sent, and gives the result this endpoint's scheme. Only
+    /// a bare `host:port` is accepted: a hint never chooses a scheme or a path.
     pub(crate) fn leader(&self, hint: &str) -> Option<Self> {
         if hint.contains("//") {
             return None;

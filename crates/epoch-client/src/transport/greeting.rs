@@ -1,4 +1,4 @@
-//! Asking a node which cluster it belongs to, and the one cluster that a client stays with.
+//! Asks a node which cluster it belongs to, and remembers the one cluster that a client stays with.
 //!
 //! An address does not identify a cluster. A tunnel, a reused port or a loopback address in a
 //! leader hint can lead to another cluster, which would grant scopes that are held in this client's
@@ -26,7 +26,7 @@ use super::retry::{TryOutcome, classify};
 use super::status::describe;
 use crate::sync::lock;
 
-/// The path of the health check, whose every answer names the cluster and its leader. The call
+/// The path of the health check. Every answer to it names the cluster and its leader. The call
 /// needs no permission, and no work from the cluster.
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 
@@ -57,7 +57,8 @@ impl HomeCluster {
         *lock(&self.0)
     }
 
-    /// Decides whether calls may go to a node. Returns the home cluster from then on.
+    /// Decides whether calls may go to a node. Returns the cluster that the client belongs to from
+    /// then on.
     ///
     /// Only a node at a configured address can determine the client's cluster, or switch the client
     /// to a restored incarnation of that cluster. An address from a leader hint cannot, because a
@@ -84,7 +85,8 @@ impl HomeCluster {
     }
 }
 
-/// Asks for the node's cluster, without a token. Fails if the connection does.
+/// Asks the node which cluster it belongs to, without sending a token. Fails if the connection
+/// fails.
 pub(super) async fn greet(connection: &Connection) -> Result<Greeting, Status> {
     let answer = check_health(connection.clone()).await?;
     let name = answer.get(CLUSTER_HEADER);
@@ -111,7 +113,7 @@ pub(super) async fn greet(connection: &Connection) -> Result<Greeting, Status> {
     }
 }
 
-/// The metadata of the answer to a health check. A refusal is an answer too.
+/// Sends a health check, and returns the metadata of its answer. A refusal is an answer too.
 pub(super) async fn check_health<T>(to: T) -> Result<MetadataMap, Status>
 where
     T: GrpcService<Body, ResponseBody = Incoming, Error = Status>,
@@ -131,7 +133,7 @@ pub(super) fn is_wrong_cluster(status: &Status) -> bool {
     epoch_proto::reason_of(status) == Some(Reason::WrongCluster)
 }
 
-/// The failure of a call that was not sent, because the greeting before it failed.
+/// Builds the status for a call that was not sent, because asking the node for its cluster failed.
 pub(super) fn ungreeted(why: Status) -> Status {
     not_connected(FailedGreeting(why))
 }

@@ -21,7 +21,8 @@ pub struct Options {
     /// How long one node may take to answer before the call also asks the next. A later answer
     /// still counts.
     pub attempt_timeout: Duration,
-    /// How often an HTTP/2 ping is sent during a call. A partition breaks connections silently.
+    /// How often an HTTP/2 ping is sent during a call. Pings detect connections that a network
+    /// partition has broken silently.
     pub ping_interval: Duration,
     /// How long a ping's answer may take before the connection counts as broken.
     pub ping_timeout: Duration,

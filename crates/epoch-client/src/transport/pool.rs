@@ -27,7 +27,7 @@ use crate::error::Error;
 use crate::sync::lock;
 
 /// The most long calls on one connection. Load balancers commonly allow 100 to 128 streams, and
-/// nodes of the first release 1,024.
+/// nodes of the first release allow 1,024.
 const LONG_CALLS_PER_CONNECTION_MAX: usize = 100;
 
 /// One node and the connections to it.
@@ -43,8 +43,8 @@ pub(crate) struct RemoteNode {
 }
 
 impl RemoteNode {
-    /// A connection for a waiting acquire or a stream; keep it until the call ends. Also closes
-    /// idle connections.
+    /// Returns a connection for a long call: a waiting acquire or a stream. Keep it until the call
+    /// ends. This method also closes idle connections.
     ///
     /// Servers limit the streams of an HTTP/2 connection and silently hold back the rest. So long
     /// calls share no connection with short ones, and many long calls use several.
@@ -174,8 +174,8 @@ impl NodePool {
         })
     }
 
-    /// The same cluster, nodes and leader, with new connections in the current runtime. A connection lives
-    /// in the runtime that made it.
+    /// Returns a pool with the same cluster, nodes and leader, but with new connections in the
+    /// current runtime. A connection works only while the runtime that made it is running.
     pub(crate) fn reconnect(&self) -> Arc<Self> {
         let connector = NodeConnector {
             options: self.connector.options.clone(),

@@ -142,7 +142,7 @@ pub(crate) fn backoff() -> ExponentialBackoff {
     backoff_between(PAUSE_MIN, PAUSE_MAX)
 }
 
-/// Pauses that double from `min` to `max`.
+/// Returns a backoff whose pauses double from `min` up to `max`.
 pub(crate) fn backoff_between(min: Duration, max: Duration) -> ExponentialBackoff {
     endless(min, max).build()
 }

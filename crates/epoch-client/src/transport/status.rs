@@ -1,5 +1,5 @@
-//! Reading a node's gRPC answer: the leader that it names, and a failure as text or as an
-//! [`Error`]. Also the status of a time-out.
+//! Reads the leader's address from a node's gRPC answer, and converts a failure to text or to an
+//! [`Error`]. This file also builds the status for a time-out.
 
 use std::time::Duration;
 
@@ -52,7 +52,8 @@ pub(crate) fn to_error(status: &Status) -> Error {
     }
 }
 
-/// A status with its chain of causes: the transport's own messages say almost nothing.
+/// Describes a status together with its chain of causes, because the transport's own messages say
+/// almost nothing.
 pub(crate) fn describe(status: &Status) -> String {
     // Report the HTTP status instead of tonic's message, which reads a proxy's error page as gRPC
     // and blames its first byte.

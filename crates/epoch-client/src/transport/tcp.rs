@@ -18,7 +18,8 @@ pub(super) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream>
     Ok(stream)
 }
 
-/// Races the addresses, so that one that drops packets delays the others only by its head start.
+/// Races connections to the addresses. An address that drops packets then delays the others only by
+/// `HEAD_START`.
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut untried = addresses.into_iter();
     let mut trying = JoinSet::new();

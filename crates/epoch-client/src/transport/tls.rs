@@ -54,8 +54,9 @@ impl Tls {
     }
 
     /// Like [`Tls::new`], from files. Each new connection reads them again, so they can be renewed
-    /// while the client runs. While they are unusable, such as half written, or a new key beside the
-    /// old certificate, the last usable ones stay in use.
+    /// while the client runs. While the files are unusable, the last usable contents stay in use.
+    /// That happens if a file is half written, or if the key is new and the certificate is still
+    /// old.
     ///
     /// # Errors
     /// Fails if a file cannot be read now, or for the same reasons as [`Tls::new`].
@@ -68,7 +69,8 @@ impl Tls {
         Self::of(files, texts)
     }
 
-    /// [`Tls::from_files`] in two steps, for a caller that has read these files itself.
+    /// Makes these settings read the files again, as [`Tls::from_files`] does. This is for a caller
+    /// that has already read the files itself.
     #[doc(hidden)]
     #[must_use]
     pub fn renewed_from(self, ca: Option<&Path>, certificate: Option<(&Path, &Path)>) -> Self {
@@ -188,7 +190,8 @@ pub(crate) fn is_other_protocol(failure: &Cause) -> bool {
     })
 }
 
-/// Recognises h2's message for a TLS alert or an HTTP/1 response where it expected a frame.
+/// Recognises the error that h2 reports when it expects a frame but receives a TLS alert or an
+/// HTTP/1 response.
 fn is_not_http2(error: &Cause) -> bool {
     error.to_string().contains("frame with invalid size")
 }

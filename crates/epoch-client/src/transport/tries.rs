@@ -1,4 +1,5 @@
-//! The failed tries of one call: whether another try may follow, and the call's error if none does.
+//! Tracks the failed tries of one call. Decides whether another try may follow, and builds the
+//! call's error otherwise.
 //!
 //! Invariant: once a try may have taken effect, every error of the call says that the outcome is
 //! unknown. Otherwise a caller would take a new request id, and repeat the effect.
@@ -50,7 +51,7 @@ impl Tries {
         }
     }
 
-    /// Counts a failed try; an error ends the call.
+    /// Records a failed try. Returns an error if the call must end.
     pub(super) fn failed(
         &mut self,
         at: &Endpoint,

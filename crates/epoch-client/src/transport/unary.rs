@@ -1,4 +1,5 @@
-//! A call of an RPC that has one request and one reply: batched if possible, and otherwise alone.
+//! Calls an RPC that has one request and one reply. The call is batched if possible, and otherwise
+//! sent alone.
 //!
 //! Only [`ClientTransport::unary`] knows the types of the messages. The retries below it are compiled
 //! once, not for each RPC in each crate that calls it.

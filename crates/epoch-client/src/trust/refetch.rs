@@ -48,7 +48,7 @@ impl RefetchLimiter {
         }
     }
 
-    /// Waits until a fetch is requested that has not begun.
+    /// Waits until there is a request for a fetch that has not begun yet.
     pub(super) async fn requested(&self) {
         loop {
             self.wakeup.notified().await;

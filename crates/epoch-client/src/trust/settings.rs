@@ -6,7 +6,7 @@ use std::time::Duration;
 use epoch_core::{MAX_FUTURE_MS_DEFAULT, SKEW_MS_DEFAULT, Trust, Verifier};
 
 /// The default of [`TrustSettings::refetch_after`]. It keeps certificates with made-up keys from
-/// loading the cluster.
+/// putting load on the cluster.
 pub const REFETCH_AFTER_DEFAULT: Duration = Duration::from_secs(30);
 
 /// How a [`TrustFollower`](crate::TrustFollower) verifies certificates, and how often it fetches.

@@ -45,7 +45,8 @@ pub(super) fn load(pin: Pin, path: &Path) -> Result<Trust, TrustFileError> {
     }
 }
 
-/// Replaces the file atomically and durably. Symbolic links to it, its mode and its owner stay.
+/// Replaces the file atomically and durably. This preserves the file's mode and owner, and any
+/// symbolic links to it.
 pub(super) fn save(trust: &Trust, path: &Path) -> io::Result<()> {
     // Follow the links one by one, because the last may lead to a file that does not exist yet.
     // Linux follows at most 40.

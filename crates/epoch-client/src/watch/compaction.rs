@@ -39,7 +39,8 @@ impl CompactionCheck {
         }
     }
 
-    /// During a pass, the unsettled node with the fewest tries.
+    /// Returns the node with the fewest tries among those that still need a try. Returns `None` if
+    /// no pass is in progress.
     pub(super) fn next(&self, known: Vec<Arc<RemoteNode>>) -> Option<Arc<RemoteNode>> {
         self.refusal.as_ref()?;
         let left = known

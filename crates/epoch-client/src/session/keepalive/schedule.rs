@@ -1,4 +1,4 @@
-//! When the keepalive task next looks at each session.
+//! Schedules when the keepalive task next looks at each session.
 //!
 //! Invariant: between two turns of the task, each session has one wake-up time, no later than the
 //! end of its lease. A session without a wake-up time would lapse without waking the tasks that
@@ -15,7 +15,7 @@ use crate::session_state::lease::LocalLease;
 pub(super) enum KeepaliveStage {
     Idle {
         due_ms: u64,
-        /// The last keepalive was refused as stalled.
+        /// Whether the cluster refused the last keepalive because the session had stalled.
         stalled: bool,
     },
     /// The keepalive is due, and is sent as soon as a stream has room.
@@ -68,7 +68,8 @@ struct ScheduleSlot {
 }
 
 impl KeepaliveSchedule {
-    /// Reschedules a session. With `lease_end_ms` it is also ready to send.
+    /// Reschedules a session. If `lease_end_ms` is given, the session is also queued as ready to
+    /// send.
     pub(super) fn set(&mut self, id: SessionId, wake_ms: u64, lease_end_ms: Option<u64>) {
         self.remove(id);
         self.queue.insert((wake_ms, id));

@@ -30,9 +30,9 @@ const AGE_MS_MAX: u64 = 30_000;
 pub(super) const PROXIED_REQUESTS_MAX: usize = 8_192;
 /// The most answers that are queued for the task. Further answers wait in the connection.
 const ANSWERS_MAX: usize = 1_024;
-/// How many replaced streams are still read. Each retry uses a new stream, and this many cover all
-/// retries in three quarters of a TTL. So any answer that arrives before the lease ends still
-/// counts.
+/// How many replaced streams are still read. Each retry uses a new stream, and this number is
+/// enough for all retries within three quarters of a TTL. So any answer that arrives before the
+/// lease ends still counts.
 const DRAINING_MAX: usize = 12;
 
 #[derive(Debug)]
@@ -62,8 +62,8 @@ struct KeepaliveStream {
     /// The sender of the stream's requests, or `None` once the stream is draining. The queue is
     /// bounded by the number of sessions, since each has one request in flight.
     requests: Option<mpsc::UnboundedSender<KeepAliveRequest>>,
-    /// Each session's unanswered request. There is at most one, so an answer always belongs to it:
-    /// after a time-out, a session uses another stream.
+    /// Each session's unanswered request. A session has at most one on a stream, because after a
+    /// time-out it uses another stream. So an answer always belongs to the request stored here.
     in_flight: BTreeMap<SessionId, SentKeepalive>,
     served_ms: Option<u64>,
     reader: AbortHandle,
@@ -93,7 +93,8 @@ impl KeepaliveStreams {
         self.current.is_some()
     }
 
-    /// The number of the stream in use. If there is none, opens one to the pool's next node.
+    /// Returns the number of the stream in use. If no stream is in use, this opens one to the
+    /// pool's next node.
     pub(super) fn current(&mut self, now_ms: u64) -> u64 {
         if let Some(current) = &self.current {
             return current.number;
@@ -136,7 +137,8 @@ impl KeepaliveStreams {
         }
     }
 
-    /// How many more requests a proxy accepts on the stream in use, or on the one that replaces it.
+    /// Returns how many more requests a proxy will accept on the stream in use, or on the stream
+    /// that replaces it.
     pub(super) fn proxy_room(&self) -> usize {
         match &self.current {
             _ if !self.is_proxied.load(Ordering::Relaxed) => usize::MAX,
@@ -202,8 +204,8 @@ impl KeepaliveStreams {
         served_ms.is_some_and(|served_ms| served_ms > sent_ms)
     }
 
-    /// The number of the stream in use, if it should be replaced: it has reached a proxy's request
-    /// limit, or does not lead to the leader.
+    /// Returns the number of the stream in use if that stream should be replaced, because it has
+    /// reached a proxy's request limit or does not lead to the leader.
     pub(super) fn outdated(&self) -> Option<u64> {
         let current = self.current.as_ref()?;
         // Prefer the leader, because a forwarded keepalive costs one more hop.
@@ -225,7 +227,8 @@ impl KeepaliveStreams {
         self.draining.pop_front().map(|stream| stream.number)
     }
 
-    /// Drops a stream that has ended, or whose node does not serve. Returns whether it was in use.
+    /// Drops a stream that has ended, or whose node is not serving keepalives. Returns whether it
+    /// was the stream in use.
     pub(super) fn failed(&mut self, number: u64, status: &Status) -> bool {
         self.draining.retain(|stream| stream.number != number);
         let failed = self.current.take_if(|stream| stream.number == number);
@@ -235,7 +238,7 @@ impl KeepaliveStreams {
         failed.is_some()
     }
 
-    /// Reports a time-out to the pool, if that stream is in use. Returns whether it is.
+    /// If stream `number` is the one in use, reports a time-out to the pool and returns true.
     pub(super) fn unanswered(&self, number: u64) -> bool {
         let current = self.current.as_ref();
         let current = current.filter(|stream| stream.number == number);

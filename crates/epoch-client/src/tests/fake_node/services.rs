@@ -1,4 +1,4 @@
-//! What the fake node answers to each RPC that its script lets it serve.
+//! The fake node's answers to RPCs, for the calls that its script says to serve.
 
 use super::*;
 use crate::v1::batch_service_server::BatchService;
@@ -82,7 +82,8 @@ impl NodeScript {
     }
 }
 
-/// Implements a service. A unary method answers with its function, or else the default message.
+/// Implements a gRPC service. A unary method answers with the result of the function given for it,
+/// or with the default message if none is given.
 macro_rules! fake_service {
     ($service:ident {
         $($method:ident($request:ident) -> $response:ident $(= $answer:expr)?;)*

@@ -1,4 +1,4 @@
-//! How busy a client is with one node, which decides whether its calls are batched.
+//! Tracks how busy a client is with one node. That decides whether the client batches its calls.
 
 use std::sync::Mutex;
 use std::time::Duration;

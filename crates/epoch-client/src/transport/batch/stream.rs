@@ -34,7 +34,8 @@ pub(super) type Queued = (BatchedCall, Caller);
 
 type Caller = oneshot::Sender<Result<Response<Vec<u8>>, Status>>;
 
-/// The waiting callers by id, or the status that they get once the stream has ended.
+/// Holds the waiting callers by call id. Once the stream has ended, it holds the status to return
+/// to callers instead.
 type Unanswered = Arc<Mutex<Result<BTreeMap<u64, Caller>, Status>>>;
 
 /// The sending side of a stream of batched calls. The calls that it has sent are still answered

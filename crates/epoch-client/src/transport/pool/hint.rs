@@ -1,4 +1,4 @@
-//! Following leader hints, off the path of calls.
+//! Follows leader hints without delaying calls.
 //!
 //! A hint names the address that a node advertises. From this client, that address may lead
 //! nowhere, or to another cluster. So calls go there only after that address has answered a check
@@ -20,7 +20,8 @@ use crate::transport::status::{LEADER_KEY, describe, within};
 /// How long leader hints to an unresponsive node are ignored. Followers keep naming a dead leader
 /// until they have elected the next one, about a second later.
 pub(super) const AVOID_FOR: Duration = Duration::from_secs(1);
-/// The limit for `AVOID_FOR`, which doubles with each failed check.
+/// The longest time for which a hint is ignored. That time starts at `AVOID_FOR`, and doubles with
+/// each failed check.
 const AVOID_FOR_MAX: Duration = Duration::from_secs(32);
 
 /// The latest hint that was not followed at once.
