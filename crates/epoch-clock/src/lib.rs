@@ -38,7 +38,8 @@ pub fn since(earlier: Duration) -> Duration {
     boot().saturating_sub(earlier)
 }
 
-/// The time since 1970, or zero for a clock that is set before it. It can step in both directions.
+/// Returns the time since 1970, or zero if the clock is set to an earlier date. This clock can jump
+/// forwards and backwards.
 ///
 /// This clock is read through the C library, so under `faketime` a client agrees with the rest of
 /// its process.
