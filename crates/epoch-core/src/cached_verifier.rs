@@ -18,7 +18,8 @@ use crate::verify::{Verifier, VerifyError};
 
 /// Most certificates in the cache.
 pub const CACHED_CERTIFICATES_MAX: usize = 16_384;
-/// Most bytes of tokens in the cache. Their parsed claims take about twice as much again.
+/// The most bytes of tokens that the cache holds. Their parsed claims take about twice that much
+/// memory in addition.
 pub const CACHED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A thread-safe [`Verifier`] that caches verified certificates. A lookup uses a keyed hash, and

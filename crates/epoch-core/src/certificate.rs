@@ -41,8 +41,8 @@ impl Certificate {
         std::iter::once(self.key).chain(self.cosigners.iter().copied())
     }
 
-    /// The scope granted. A resource must compare it with its own scope, and never take its scope
-    /// from here.
+    /// The granted scope. A resource must compare it with the resource's own scope, and must never
+    /// take that scope from the certificate.
     #[must_use]
     pub fn scope(&self) -> &Scope {
         self.claims.scope()

@@ -1,4 +1,4 @@
-//! The fence: what a certificate claims, and what a resource stores when it admits one.
+//! A certificate claims a fence, and a resource stores that fence when it admits the certificate.
 
 use crate::id::{Epoch, Incarnation, Position};
 use crate::name::Holder;

@@ -13,7 +13,7 @@ use crate::{Claims, KeySet};
 const CERTIFICATES: &str = include_str!("../../../tests/golden/certificates.json");
 const JWKS: &str = include_str!("../../../tests/golden/jwks.json");
 
-/// The tokens that must verify. Each is verified here.
+/// Returns the tokens that must verify, after checking that each one does.
 fn valid() -> Value {
     let audiences = vec!["files".to_owned(), "db".to_owned()];
     let holder_key = "0ZcOCORZNYy-DWpqq30jZyJGHTN0d2HglBV3uiguA4I".parse();
@@ -36,7 +36,7 @@ fn valid() -> Value {
     ])
 }
 
-/// The tokens that must not verify, each with its defect and this verifier's message.
+/// Returns the tokens that must not verify, each with its defect and this verifier's message.
 fn invalid() -> Value {
     // Serialize the payload again with `serde_json`, like the edited payloads below.
     let json = &with(&payload(), "iat", NOW_S);

@@ -1,8 +1,9 @@
 //! Golden vectors for bundles, statements, quorum certificates and proofs.
 //!
 //! For each kind, `trust.json` lists texts that must be accepted, and texts that must be refused,
-//! with their defects and this crate's messages. The secrets are public: each is its key's number,
-//! 32 times. The root has key 100, nodes 1 to 3 have keys 1 to 3, and the holder has key 50.
+//! with their defects and this crate's messages. The secrets are public: each consists of 32 bytes
+//! that all equal the key's number. The root has key 100, nodes 1 to 3 have keys 1 to 3, and the
+//! holder has key 50.
 
 use serde_json::{Value, json};
 
@@ -24,7 +25,7 @@ fn refused(name: &str, text: String, error: impl ToString) -> Value {
     json!({ "name": name, "text": text, "error": error.to_string() })
 }
 
-/// Bundle 1, signed by the root, and bundle 2, signed by nodes 1 and 3.
+/// Returns bundle 1, which the root key signs, and bundle 2, which nodes 1 and 3 sign.
 fn chain() -> [SignedBundle; 2] {
     let keys = bundle_keys(&[(1, 1), (2, 2), (2, 4), (3, 3)]);
     let next = bundle(1).next(NOW_S + 60, keys).unwrap();

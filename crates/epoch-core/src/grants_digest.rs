@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn the_digest_has_its_documented_value_and_one_spelling() {
-        // The first 8 bytes of the SHA-256 of "a\0" and "1", from another implementation.
+        // Another implementation computed this value: the first 8 bytes of the SHA-256 of "a\0"
+        // followed by "1".
         assert_eq!("05a9c569a185ac60".parse(), Ok(digest(&[("a", 1)])));
         assert_eq!(digest(&[]).to_string(), "0000000000000000");
         for text in "|0|+000000000000000|000000000000000G|ABCDEF0123456789".split('|') {

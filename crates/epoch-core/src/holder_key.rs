@@ -13,7 +13,7 @@ use crate::thumbprint::Thumbprint;
 #[derive(Debug)]
 pub struct HolderKey {
     key: SigningKey,
-    /// The encoded header and its dot, which are the same for every proof.
+    /// The encoded JWT header and the dot that follows it. They are the same for every proof.
     header: String,
 }
 

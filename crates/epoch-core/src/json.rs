@@ -42,7 +42,7 @@ pub(crate) fn to_text(value: &impl Serialize) -> String {
         .unwrap_or_default()
 }
 
-/// An excerpt of the first member name that is not in `allowed`.
+/// Finds the first member name that is not in `allowed`, and returns an excerpt of it.
 pub(crate) fn unknown_member(map: &JsonObject, allowed: &[&str]) -> Option<String> {
     let mut names = map.keys().map(String::as_str);
     names.find(|name| !allowed.contains(name)).map(excerpt)

@@ -76,7 +76,7 @@ impl TextKind {
         rest.strip_suffix(r#""}"#)?.parse().ok()
     }
 
-    /// What a key signs: its canonical header and the payload, both encoded.
+    /// Returns the text that a key signs: the key's canonical header and the payload, both encoded.
     pub(crate) fn signing_input(self, kid: KeyId, payload: &str) -> String {
         format!("{}.{}", self.header(kid), encode(payload))
     }
@@ -240,7 +240,7 @@ pub(crate) fn check_type(header: &JsonObject, expected: &'static str) -> Result<
     Err(JwsError::Type { typ, expected })
 }
 
-/// Checks that these signatures and a payload of this length make a text that can be parsed.
+/// Checks that the text made of these signatures and a payload of this length could be parsed.
 pub(crate) fn check_signers(
     kind: TextKind,
     payload_len: usize,

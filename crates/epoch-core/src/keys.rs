@@ -13,7 +13,7 @@ use crate::text::without_bom;
 
 /// Longest JWKS document, in bytes; a longer one is refused before it is parsed.
 pub const JWKS_BYTES_MAX: usize = 64 * 1024;
-/// Most keys in a JWKS document, those of other kinds included.
+/// The most keys that a JWKS document may have, including keys that are not Ed25519 signing keys.
 pub const JWKS_KEYS_MAX: usize = 128;
 
 digest!(
@@ -131,7 +131,7 @@ pub enum KeySetError {
         /// The actual length, in bytes.
         len: usize,
     },
-    /// The document is not JSON, or has a key twice.
+    /// The document is not JSON, or repeats a member name.
     #[error("the key set is not strict JSON: {detail}; fetch it again")]
     Malformed {
         /// A description of the defect.

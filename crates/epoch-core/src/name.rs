@@ -180,7 +180,8 @@ name!(
 );
 
 impl Principal {
-    /// Whether the holder's name is the principal's, or begins with it and a `/`.
+    /// Whether the holder's name equals the principal's name, or begins with that name followed by
+    /// `/`.
     #[must_use]
     pub fn owns(&self, holder: &Holder) -> bool {
         let rest = holder.as_str().strip_prefix(self.as_str());

@@ -206,9 +206,9 @@ pub(crate) fn without_query(url: &str) -> &str {
     url.split(['?', '#']).next().unwrap_or(url)
 }
 
-/// A URL's scheme, authority and path, normalized for comparison: scheme and host in lower case, no
-/// default port, and `/` for an empty path. Escapes in the path are not decoded. `None` unless the
-/// URL is HTTP or HTTPS, has a host, and has no user.
+/// Returns a URL's scheme, authority and path, normalized for comparison: scheme and host in lower
+/// case, no default port, and `/` for an empty path. Escapes in the path are not decoded. `None`
+/// unless the URL is HTTP or HTTPS, has a host, and has no user.
 fn target(url: &str) -> Option<(String, String, &str)> {
     let (scheme, rest) = without_query(url).split_once("://")?;
     let at = rest.find('/').unwrap_or(rest.len());

@@ -89,10 +89,10 @@ fn superseded(presented: Epoch, fence: Epoch, intent_recorded: bool) -> String {
 }
 
 impl Refusal {
-    /// The refusal for a scope whose fence may have been deleted as unused ("forgotten"): the scope
-    /// has no fence, and the epoch is not above the floor that deleted fences leave behind. The
-    /// result is a [`Superseded`](Self::Superseded), so that code that stops on that refusal also
-    /// stops on this one.
+    /// Builds the refusal for a scope whose fence may have been deleted as unused ("forgotten"). It
+    /// applies if the scope has no fence, and the epoch is not above the floor (the highest epoch
+    /// of the deleted fences). The result is a [`Superseded`](Self::Superseded), so that code that
+    /// stops on that refusal also stops on this one.
     #[must_use]
     pub fn forgotten(presented: Epoch) -> Self {
         Self::Superseded {

@@ -36,7 +36,8 @@ pub enum SigningKeyError {
 pub struct SigningKey {
     pair: Ed25519KeyPair,
     verifying: VerifyingKey,
-    /// The encoded header and its dot, which are the same for every certificate of this key.
+    /// The encoded JWT header and the dot that follows it. They are the same for every certificate
+    /// of this key.
     header: String,
 }
 
@@ -162,8 +163,8 @@ impl SigningKey {
         self.sign_bytes(kind.signing_input(self.id(), payload).as_bytes())
     }
 
-    /// Signs a message that is not of any [`TextKind`]. The message must begin with its own magic,
-    /// so that it cannot be mistaken for a signed text.
+    /// Signs a message that is not of any [`TextKind`]. The message must begin with a magic prefix
+    /// of its own, so that it cannot be mistaken for a signed text.
     #[must_use]
     pub fn sign_bytes(&self, message: &[u8]) -> Signature {
         let mut signature = [0; 64];

@@ -166,8 +166,8 @@ impl Statement {
         Ok(statement)
     }
 
-    /// Like [`verify`](Self::verify), but ignores the dates. For a statement that was adopted
-    /// earlier.
+    /// Like [`verify`](Self::verify), but ignores the dates. Use it for a statement that was
+    /// adopted earlier.
     pub(crate) fn verify_signature(text: &str, pin: &Pin) -> Result<Self, StatementError> {
         let text = SignedText::parse(TextKind::Statement, text)?;
         for part in &text.parts {

@@ -28,8 +28,8 @@ impl Task {
         whole.first_chunk().copied().unwrap_or_default()
     }
 
-    /// An intent id that is the same in all attempts, so that a retry does not repeat an effect.
-    /// `step` tells a task's effects apart, and may be empty.
+    /// Returns an intent id that is the same in all attempts, so that a retry does not repeat an
+    /// effect. `step` distinguishes the different effects of one task, and may be empty.
     ///
     /// # Errors
     /// The step has over 218 bytes, or a control character.

@@ -1,4 +1,5 @@
-//! Fixtures for this crate's tests. A key has a number: the byte that fills its secret.
+//! Fixtures for this crate's tests. Each test key is named by a number, and every byte of its
+//! secret equals that number.
 
 use serde_json::Value;
 
@@ -123,7 +124,7 @@ pub(crate) fn signed_bundle(key_numbers: &[u8], bundle: &Bundle) -> SignedBundle
     SignedBundle::parse(&signed_by(key_numbers, TextKind::Bundle, &bundle.to_json())).unwrap()
 }
 
-/// A copy with one bit of its first signature flipped.
+/// Returns a copy of the bundle in which one bit of the first signature is flipped.
 pub(crate) fn damaged(signed: &SignedBundle) -> SignedBundle {
     let mut signatures = signed.signatures().to_vec();
     signatures[0].1[5] ^= 1;
@@ -142,7 +143,7 @@ pub(crate) fn bundle_of(keys: &[(u64, u8)]) -> Bundle {
     Bundle::new(bundle_terms(1), bundle_keys(keys)).unwrap()
 }
 
-/// Trust in a root-signed bundle.
+/// Returns a `Trust` that has adopted `bundle`, signed by the root key.
 pub(crate) fn trust_in(bundle: &Bundle) -> Trust {
     let mut trust = Trust::new(pin());
     trust.adopt(&[signed_bundle(&[ROOT], bundle)]).unwrap();
@@ -234,7 +235,7 @@ pub(crate) fn claims(epoch: u64, holder: &str) -> Claims {
     claims_of(fence(epoch, holder))
 }
 
-/// The certificate of a fence, really signed and verified.
+/// Builds a certificate for `fence` by really signing and verifying it.
 pub(crate) fn certificate(fence: Fence) -> Certificate {
     let token = signing_key(1).sign(&claims_of(fence)).unwrap();
     verifier().verify(&token, NOW_MS).unwrap()
@@ -256,7 +257,7 @@ pub(crate) fn verifier() -> Verifier {
     Verifier::new(cluster(), key_set(&[1]))
 }
 
-/// A JWS over any header and payload, validly signed: what a broken or hostile issuer could make.
+/// Signs any header and payload with a valid signature, as a broken or hostile issuer could.
 pub(crate) fn forge(key_number: u8, header: &str, payload: &str) -> String {
     let signed = format!("{}.{}", encode(header), encode(payload));
     let signature = signing_key(key_number).sign_bytes(signed.as_bytes());

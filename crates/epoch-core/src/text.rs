@@ -16,9 +16,9 @@ pub fn without_bom(bytes: &[u8]) -> &[u8] {
 #[error("it is {0} text; save it as UTF-8")]
 pub struct EncodingError(&'static str);
 
-/// The content of a text file as UTF-8, without a byte-order mark. UTF-16, which Windows PowerShell
-/// writes, is converted. It is recognised by its mark, or by two first characters in ASCII. Any
-/// other bytes are returned unchecked.
+/// Converts the content of a text file to UTF-8, and removes a byte-order mark. Windows PowerShell
+/// writes UTF-16, which is recognised by its byte-order mark, or by its first two characters being
+/// ASCII. Any other bytes are returned unchecked.
 ///
 /// # Errors
 /// The file is UTF-32, or damaged UTF-16.
@@ -37,7 +37,8 @@ pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, EncodingError> {
     }
 }
 
-/// A one-line value read from a file or pasted: without byte-order mark and surrounding white space.
+/// Removes the byte-order mark and surrounding white space from a one-line value that was read from
+/// a file or pasted.
 #[must_use]
 pub fn trimmed(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text).trim()
@@ -92,8 +93,8 @@ pub(crate) fn sized_text(capacity: usize, parts: fmt::Arguments<'_>) -> String {
     text
 }
 
-/// An error and its sources on one line. `Display` and JSON log lines show only the outermost
-/// error.
+/// Formats an error and its sources on one line. Without this, `Display` and JSON log lines show
+/// only the outermost error.
 #[must_use]
 pub fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();

@@ -60,7 +60,7 @@ impl Trust {
         self.bundle.as_ref().map(SignedBundle::bundle)
     }
 
-    /// How far in the future an epoch may be, in milliseconds, according to the operator's
+    /// Returns how far in the future an epoch may be, in milliseconds, according to the operator's
     /// statement at `now_ms`. `None` if there is no valid statement.
     #[must_use]
     pub fn max_future_ms(&self, now_ms: u64) -> Option<u64> {

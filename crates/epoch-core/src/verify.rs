@@ -45,7 +45,8 @@ enum KeySource {
 
 impl Verifier {
     /// Creates a verifier for certificates of `cluster` that one of `keys` has signed. It has the
-    /// default skew and future bound. It has no audience, so it refuses certificates that name one.
+    /// default limits for clock skew and for how far an epoch's time may be in the future. It has
+    /// no audience, so it refuses certificates that name one.
     #[must_use]
     pub fn new(cluster: ClusterId, keys: KeySet) -> Self {
         Self::with_source(cluster, KeySource::Plain(keys))
@@ -204,7 +205,8 @@ impl Verifier {
         self.check_times(claims, now_ms)
     }
 
-    /// The bundle, which must be valid now. `None` with a plain key set.
+    /// Returns the bundle, or fails if there is no currently valid one. Returns `None` if the
+    /// verifier has a plain key set.
     fn bundle(&self, now_ms: u64) -> Result<Option<&Bundle>, VerifyError> {
         let trust = match &self.source {
             KeySource::Plain(_) if self.signatures > 1 => {

@@ -9,7 +9,7 @@ fn parse(payload: &str) -> Result<Bundle, BundleError> {
     Bundle::from_json(payload.as_bytes())
 }
 
-/// One key for each of the nodes 1 to `count`.
+/// Returns one key for each node from 1 to `count`.
 fn nodes(count: u8) -> Vec<(u64, u8)> {
     (1..=count).map(|node| (node.into(), node)).collect()
 }

@@ -40,7 +40,7 @@ fn proof_at(issued_at_s: u64, jti: &str) -> String {
     holder_key(50).proof("PUT", URL, TOKEN, issued_at_s, jti)
 }
 
-/// The header (0) or the claims (1) of a valid proof.
+/// Returns the header (index 0) or the claims (index 1) of a valid proof.
 fn part(index: usize) -> String {
     let decoded = jws::decode(proof_at(NOW_S, "j").split('.').nth(index).unwrap());
     String::from_utf8(decoded.unwrap()).unwrap()
@@ -63,7 +63,8 @@ fn a_holder_key_round_trips_and_is_not_shown() {
     assert!(!format!("{key:?}").contains("50, 50"));
 }
 
-/// The proof of RFC 9449, section 7.1, with its access token in place of the certificate's text.
+/// This test uses the proof of RFC 9449, section 7.1. The RFC's access token takes the place of the
+/// certificate's text.
 #[test]
 fn the_example_of_the_rfc_verifies() {
     let proof = "eyJ0eXAiOiJkcG9wK2p3dCIsImFsZyI6IkVTMjU2IiwiandrIjp7Imt0eSI6IkVDIiwieCI6Imw4\

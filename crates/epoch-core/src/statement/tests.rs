@@ -1,4 +1,5 @@
-//! Each check of a statement. The golden vectors fix the payload's bytes.
+//! This file tests each check of a statement. The payload's exact bytes are tested by the golden
+//! vectors.
 
 use super::*;
 use crate::testing::*;

@@ -4,7 +4,7 @@ use super::*;
 use crate::testing::*;
 use crate::{TextKind, Validity};
 
-/// Root-signed bundle 1 and four successors, each signed by nodes 1 and 2.
+/// Returns bundle 1, which the root key signs, and four successors, which nodes 1 and 2 sign.
 fn chain() -> Vec<SignedBundle> {
     let mut chain = vec![signed_bundle(&[ROOT], &bundle(1))];
     for n in 1..5_u64 {

@@ -1,4 +1,5 @@
-//! Certificates under a pinned root: keys and nodes from bundles, and several signatures.
+//! This file tests verification under a pinned root, where keys and nodes come from bundles and a
+//! certificate may need several signatures.
 
 use proptest::prelude::*;
 
@@ -150,7 +151,8 @@ fn forgery(parts: &[(u8, u8, bool)]) -> String {
 }
 
 proptest! {
-    /// One node's key cannot produce a certificate that counts as two nodes'.
+    /// An attacker with one node's key cannot produce a certificate that counts as signed by two
+    /// nodes.
     #[test]
     fn one_stolen_key_forges_no_quorum(
         mut parts in prop::collection::vec((1_u8..=5, 0_u8..4, any::<bool>()), 1..=9),
