@@ -1,4 +1,5 @@
-//! Where a call goes, and on whose behalf.
+//! Identifies a call's addressee: the upstream that the call goes to, and the party on whose behalf
+//! it is made.
 //!
 //! A stored answer is replayed only for the same addressee. The same call for another addressee is
 //! refused instead of forwarded, because that addressee may really be the same API at a new
@@ -30,8 +31,8 @@ const PARTY_HEADERS: &str = "mscrmcallerid stripe-context x-anchormailbox x-sess
 /// `DATABASE_URL`.
 const PLACE_WORDS: &str = "bucket channel database db dsn endpoint host kubeconfig pgdatabase pghost \
     pgport pgservice pguser region uri url";
-/// A header or variable whose name has one of these words is assumed to change between retries,
-/// whatever other words its name has.
+/// A header or variable whose name has one of these words is assumed to change between retries.
+/// This takes precedence over any other word in its name.
 const PASSING_WORDS: &str = "csrf idempotency idempotent nonce signature timestamp xsrf";
 /// Environment variables with these prefixes describe the worker, or its run in a CI system.
 const WORKER_VARIABLES: &str = "ACTIONS_ BUILD_ BUILDKITE_ CI_ CIRCLE_ EPOCH JOB_ OTEL_ RUN_ SSH_";
@@ -48,7 +49,7 @@ pub(crate) struct Addressee {
     pub(crate) login: Option<PayloadDigest>,
 }
 
-/// Whether the name has one of `words`, also with `id` appended.
+/// Whether `name` contains one of `words`, either alone or with `id` appended.
 fn has_word(name: &str, words: &str) -> bool {
     let name = name.to_ascii_lowercase();
     name.split(['-', '_', '.']).any(|part| {
@@ -74,7 +75,7 @@ fn has_prefix(name: &[u8], prefixes: &str) -> bool {
         .any(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
-/// A digest of named values, in any order.
+/// Returns a digest of named values that does not depend on their order.
 fn digest_of<'a>(values: impl Iterator<Item = (&'a str, &'a [u8])>) -> PayloadDigest {
     let one = |(name, value): (&str, &[u8])| {
         PayloadDigest::of(&[name.as_bytes(), b"=", value].concat()).0
@@ -172,8 +173,8 @@ fn joined(upstream: &[u8], party: PayloadDigest) -> PayloadDigest {
 }
 
 impl Addressee {
-    /// The addressee for an MCP server on stdio. It includes the environment, because two servers
-    /// often share a command and differ only there.
+    /// Builds the addressee for an MCP server on stdio. It includes the environment, because two
+    /// servers often have the same command and differ only in their environment.
     pub(crate) fn of_server(
         settings: &Settings,
         program: &OsStr,

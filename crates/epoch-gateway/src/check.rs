@@ -22,7 +22,7 @@ use crate::settings::CheckSettings;
 use crate::template::{Template, TemplateError, Values};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-/// The longest check. Common servers accept no longer URL.
+/// The longest check, in bytes. Common servers refuse a URL that is longer.
 const CHECK_BYTES_MAX: usize = 8 * 1024;
 
 /// One call's check. The ledger stores it as JSON, whose first fields are its [subject](Self::subject).
@@ -31,31 +31,32 @@ pub(crate) struct Check {
     /// The call's upstream. Only gateways in front of this upstream send the check.
     pub(crate) upstream: String,
     pub(crate) path: String,
-    /// The text that proves the effect. Without it, the answer must have the path's last segment as
-    /// a JSON value.
+    /// The text whose presence in the answer proves that the call took effect. If this is `None`,
+    /// the answer must contain the path's last segment as a JSON value.
     pub(crate) contains: Option<String>,
     /// How long the call must have been in doubt before a check that finds nothing resolves it as
     /// "not done". With `None`, such a check never resolves the call.
     pub(crate) absent_after_ms: Option<u64>,
     /// The call's [`Addressee::login`]. Checks of format 3 lack this field and `intent`.
     pub(crate) login: Option<[u8; 32]>,
-    /// The intent id that the route built. If the call has another id, it is a later occurrence of
-    /// a guessed intent.
+    /// The intent id that the route built. If the call has another id, it is a second or later
+    /// occurrence of an intent that was guessed from the request's content.
     pub(crate) intent: Option<String>,
     /// The caller's idempotency key, if the gateway sent the upstream a different key instead.
     pub(crate) replaced_key: Option<String>,
 }
 
 impl Check {
-    /// The prefix that the JSON of all checks for the same effect shares.
+    /// Returns the start of this check's JSON. All checks that look for the same effect start with
+    /// the same text.
     pub(crate) fn subject(&self) -> String {
         let [upstream, path] = [&self.upstream, &self.path].map(|text| json!(text));
         let contains = json!(self.contains);
         format!(r#"{{"upstream":{upstream},"path":{path},"contains":{contains},"#)
     }
 
-    /// This check, with the caller's key replaced by the key that the upstream got. `None` if the
-    /// caller's key was not replaced.
+    /// Returns this check with the caller's idempotency key replaced by `sent`, the key that the
+    /// upstream got. Returns `None` if the gateway did not replace the caller's key.
     pub(crate) fn for_key(&self, sent: &str) -> Option<Self> {
         let key = self.replaced_key.as_deref()?;
         let encoded = utf8_percent_encode(key, RESERVED).to_string();
@@ -69,7 +70,7 @@ impl Check {
     }
 }
 
-/// A route's check, before it has a call's values.
+/// The template of a route's check. Each call's values are filled into it.
 pub(crate) struct CheckRule {
     upstream: String,
     path: Template,
@@ -119,7 +120,8 @@ impl CheckRule {
         })
     }
 
-    /// The [`Check`] of one call, as JSON. `task_key` is the caller's key, if it is a task's intent.
+    /// Builds the [`Check`] of one call, as JSON. `task_key` is the caller's idempotency key, if
+    /// that key is a task's intent id.
     pub(crate) fn render(
         &self,
         values: Values<'_>,

@@ -19,8 +19,8 @@ pub(crate) mod simulated {
     use tokio::time::Instant;
 
     thread_local! {
-        /// When the current runtime started: by its own clock, and as the time since the simulation
-        /// began.
+        /// The time at which the current runtime started, both on that runtime's clock and as the
+        /// time since the simulation began.
         static STARTED: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
     }
 

@@ -1,4 +1,4 @@
-//! What the gate needs of the cluster. The simulation replaces it.
+//! The gate's interface to the cluster. The simulation replaces the cluster with a stand-in.
 
 use std::sync::Arc;
 use std::time::Duration;

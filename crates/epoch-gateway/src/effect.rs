@@ -21,10 +21,11 @@ const FAILED: &str = "failed";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Effect {
-    /// The call succeeded, and its intent is used. A retry gets the answer as a replay.
+    /// The call succeeded, so its intent counts as used. A retry gets the stored answer as a
+    /// replay.
     Done,
-    /// The call ended without success, but the upstream may have acted. Only an equal call under a
-    /// named intent gets the answer as a replay.
+    /// The call ended without success, but the upstream may have acted. The answer is replayed only
+    /// to an equal call whose intent id was named explicitly, not guessed.
     Failed,
     /// The upstream has not acted. A retry is forwarded.
     NotDone,
@@ -84,8 +85,8 @@ impl EffectTable {
         self.0.get(code).copied()
     }
 
-    /// The effect of an HTTP answer to a call's first try. An error that asks for a retry is never
-    /// stored: each retry would get it again, for days.
+    /// Returns the effect of an HTTP answer to a call's first try. An error that asks for a retry
+    /// is never stored, because it would then be replayed to each retry for days.
     pub(crate) fn of_answer(&self, head: &Parts) -> Effect {
         let effect = self.of(head.status.as_str());
         #[cfg(feature = "planted-bugs")]
@@ -120,7 +121,8 @@ impl EffectTable {
         }
     }
 
-    /// The effect of a code: as the rule lists it, or by default. A tool's success has an empty code.
+    /// Returns the effect of a code: the one that the rule lists, or else the default. A tool's
+    /// success has an empty code.
     pub(crate) fn of(&self, code: &str) -> Effect {
         let effect = self
             .listed(code)
@@ -146,11 +148,12 @@ fn default_effect(code: &str) -> Effect {
         301 | 307 | 308 | 401 | 403..=408 | 411..=417 | 421..=423 | 425 | 426 | 428 | 429 | 431 => {
             Effect::NotDone
         }
-        // MCP's errors for headers, capabilities, version and elicitation, after which a client
-        // repeats the call. JSON-RPC's own errors are not listed, because a tool can raise those
-        // after it has acted.
+        // These are MCP's errors about headers, capabilities, the version and elicitation. A client
+        // repeats the call after them. JSON-RPC's own errors are not listed, because a tool can
+        // raise those after it has acted.
         -32022..=-32020 | -32042 => Effect::NotDone,
-        // The three JSON-RPC codes are the SDKs' closed connection, time-out and cancellation.
+        // The SDKs use these three JSON-RPC codes for a closed connection, a time-out and a
+        // cancellation.
         500..600 | -32000 | -32001 | -32800 => Effect::InDoubt,
         _ => Effect::Failed,
     }

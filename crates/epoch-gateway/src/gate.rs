@@ -58,8 +58,8 @@ const LOG_TARGET: &str = module_path!();
 /// How long a drain waits for an unavailable ledger.
 const LAST_OUTCOMES_WITHIN: Duration = Duration::from_secs(10);
 
-/// The gate, of which each process has one. Fences and calls are in the ledger, so several gateways
-/// can share them.
+/// Each process has one gate. Fences and calls are stored in the ledger, so several gateways can
+/// share them.
 pub(crate) struct Gate {
     pub(crate) ledger: Ledger,
     cluster: Box<dyn Cluster>,
@@ -138,7 +138,7 @@ impl Gate {
         reply.await.map_err(ended)?
     }
 
-    /// Admits nothing more, and waits until every call has its outcome or is in doubt.
+    /// Stops admitting actions, and waits until every call has its outcome or is in doubt.
     pub(crate) async fn drain(&self) {
         self.running.close();
         self.running.wait().await;

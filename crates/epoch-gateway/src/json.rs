@@ -17,8 +17,8 @@ use crate::refusal::{Refusal, Result, excerpt};
 pub(crate) struct Object<'a>(BTreeMap<String, Cow<'a, RawValue>>);
 
 impl<'a> Object<'a> {
-    /// Parses an object. Of two equal keys this keeps the last, so first pass a caller's text to
-    /// [`digest`], which refuses duplicates.
+    /// Parses an object. If a key occurs twice, this keeps the last value. So pass any text from a
+    /// caller first to [`digest`], which refuses duplicates.
     pub(crate) fn parse(text: &'a [u8]) -> Option<Self> {
         let members: BTreeMap<_, &RawValue> = serde_json::from_slice(text).ok()?;
         let members = members
@@ -27,7 +27,8 @@ impl<'a> Object<'a> {
         Some(Self(members.collect()))
     }
 
-    /// A member's JSON text. Go and .NET match keys in any letter case, so a second spelling is refused.
+    /// Returns a member's JSON text. Fails if the object also has the key in another letter case,
+    /// because Go and .NET ignore the case of keys.
     pub(crate) fn member(&self, name: &str) -> Result<Option<&str>> {
         if let Some(other) = self
             .0

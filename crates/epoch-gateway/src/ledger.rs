@@ -33,8 +33,8 @@ pub(crate) enum Ledger {
 }
 
 impl Ledger {
-    /// Opens the ledger. If `will_serve` is true, this may create a new ledger, and it requires a
-    /// PostgreSQL guard to have the latest SQL step. Otherwise it does neither.
+    /// Opens the ledger. If `will_serve` is true, this may create a new ledger, and it checks that
+    /// a PostgreSQL guard has the latest schema migration (SQL step). Otherwise it does neither.
     pub(crate) async fn open(settings: &Settings, will_serve: bool) -> anyhow::Result<Self> {
         let place = settings.ledger().context(WrongSettings)?;
         if !is_url(&place) {
@@ -159,7 +159,7 @@ impl Ledger {
         }
     }
 
-    /// Records a done intent as failed.
+    /// Changes the record of an intent from done to failed.
     pub(crate) async fn fail_intent(&self, error: StoredError) -> Result<()> {
         match self {
             Self::Sqlite(committer) => {

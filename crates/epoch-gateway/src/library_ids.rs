@@ -1,11 +1,12 @@
-//! The intent ids that epochd's libraries make. Their form tells the gateway who chose them, also for
-//! a library that is older than the gateway.
+//! Recognises the intent ids that epochd's client libraries generate. An id's format tells the
+//! gateway who chose it, even if the library is older than the gateway.
 
 fn is_hex(text: &str, digits: usize) -> bool {
     text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// The step of a task's intent, as [`epoch_core::Task::intent`] writes it. It may be empty.
+/// Returns the step name from a task's intent id, which [`epoch_core::Task::intent`] builds. The
+/// step name may be empty.
 fn task_step(id: &str) -> Option<&str> {
     let rest = id.strip_prefix("task:")?;
     let (task, step) = rest.split_once(':').unwrap_or((rest, ""));
@@ -17,7 +18,7 @@ pub(crate) fn is_of_task(id: &str) -> bool {
     task_step(id).is_some()
 }
 
-/// Whether a library has given the id to a call that had none.
+/// Whether a client library generated this id, for a call to which the user gave no intent id.
 pub(crate) fn is_guessed(id: &str) -> bool {
     if let Some(random) = id.strip_prefix("guess:") {
         return is_hex(&random.replace('-', ""), 32);
@@ -25,7 +26,7 @@ pub(crate) fn is_guessed(id: &str) -> bool {
     next_count(id).is_some()
 }
 
-/// Whether the id stands for a task's second equal call, or a later one.
+/// Whether the id belongs to the second or a later one of a task's equal calls.
 pub(crate) fn is_later_count(id: &str) -> bool {
     next_count(id).is_some() && !id.ends_with(":1")
 }

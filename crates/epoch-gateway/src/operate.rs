@@ -149,7 +149,8 @@ impl Operation {
     }
 }
 
-/// The operator's name and reason. `what` says what the note is for.
+/// Builds a resolution from the operator's name and note. If the note is empty, the error uses
+/// `what` to say what the note should contain.
 fn resolution(note: &str, what: &str) -> Result<Resolution> {
     ensure!(!note.trim().is_empty(), "say in --note {what}");
     let user = ["SUDO_USER", "USER"]
@@ -161,7 +162,7 @@ fn resolution(note: &str, what: &str) -> Result<Resolution> {
     })
 }
 
-/// Returns a list with the ledger's record of the reopening.
+/// Reopens an intent, and returns the ledger's record of that as a list of one element.
 async fn reopen(ledger: &Ledger, scope: &Scope, intent: &IntentId, note: &str) -> Result<Value> {
     let id = Uuid::now_v7();
     let reopen = Reopen {
@@ -188,7 +189,7 @@ async fn reopen(ledger: &Ledger, scope: &Scope, intent: &IntentId, note: &str) -
     }
 }
 
-/// Returns a list with the call as it is now.
+/// Resolves a call in doubt, and returns its updated record as a list of one element.
 async fn resolve(ledger: &Ledger, call: Uuid, is_done: bool, note: &str) -> Result<Value> {
     let finish = Finish {
         call,

@@ -15,7 +15,7 @@ pub(crate) struct Refusal {
     pub(crate) detail: String,
     /// The open call that the refusal is about.
     pub(crate) call: Option<Uuid>,
-    /// Whether a superseded write had taken effect before.
+    /// For a write that is refused as superseded, whether its intent had already taken effect.
     pub(crate) intent_recorded: bool,
     /// For a reused intent, how its first call ended. The text completes a sentence that begins
     /// with "the first call".
@@ -77,7 +77,8 @@ impl Refusal {
     }
 }
 
-/// A caller's text for a message or a record: cut, and without control characters.
+/// Prepares a caller's text for a message or a record: truncates it, and leaves no control
+/// characters in it.
 pub(crate) fn excerpt(text: &str) -> String {
     text.chars()
         .filter(|letter| !letter.is_control())

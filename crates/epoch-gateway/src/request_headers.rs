@@ -1,4 +1,5 @@
-//! Which headers are part of a request whose intent is guessed.
+//! Decides which headers count when requests are compared, for a call whose intent is guessed from
+//! the request.
 //!
 //! **Invariant:** a header is part of the request unless it is listed as ignored. Two requests that
 //! differ in an unknown header may be two actions, and replaying the first would lose the second.

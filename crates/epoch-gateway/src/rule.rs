@@ -82,8 +82,8 @@ pub(crate) enum RuleError {
 }
 
 impl Rule {
-    /// Builds a rule, or returns `None` if the settings say read-only. In `variables`, a final dot
-    /// stands for any further name.
+    /// Builds a rule, or returns `None` if the settings say read-only. An entry of `variables` that
+    /// ends in a dot, such as `body.`, allows any name after the dot.
     pub(crate) fn new(
         settings: RuleSettings,
         variables: &[&str],
@@ -173,7 +173,8 @@ impl Rule {
         })
     }
 
-    /// The intent id by the rule's template, or else the caller's own key.
+    /// Builds the intent id from the rule's template. Without a template, the id is the caller's
+    /// idempotency key.
     fn intent_id(&self, caller_key: Option<&str>, values: Values<'_>) -> Result<Option<IntentId>> {
         let parsed = match (&self.intent, caller_key) {
             (Some(template), _) => {

@@ -18,8 +18,8 @@ use self::units::{Size, Span, Words};
 #[error("wrong settings")]
 pub(crate) struct WrongSettings;
 
-/// Declares a struct of optional flags, which are also keys of the settings file, and of further
-/// fields.
+/// Declares a struct with two groups of fields: optional flags, which are also keys of the settings
+/// file, and any further fields.
 macro_rules! settings {
     ($name:ident { $($(#[$meta:meta])* $flag:ident: $type:ty,)* } $($rest:tt)*) => {
         #[derive(Clone, Default, clap::Args, Deserialize)]
@@ -50,8 +50,9 @@ settings! {
         upstream: String,
         /// A name for the upstream, if its URL or command differs between gateways, or may change.
         upstream_name: String,
-        /// The headers, or a stdio server's variables, that say on whose behalf a call is made; or
-        /// `none`. A replay needs the same values. Default: credentials and accounts, by their names.
+        /// The headers that say on whose behalf a call is made, or `none`. For a stdio server, name
+        /// environment variables instead. An answer is replayed only to a call with the same
+        /// values. Default: those whose names suggest a credential or an account.
         party: Words,
         /// The cluster to trust, as `epochctl key pin` prints it. Default: EPOCH_PIN.
         pin: String,
@@ -88,7 +89,7 @@ settings! {
         tls_cert: PathBuf,
         /// The private key of the TLS certificate.
         tls_key: PathBuf,
-        /// Demand client certificates by these CAs.
+        /// Require client certificates that one of these CAs has signed.
         tls_client_ca: PathBuf,
         /// Serve without TLS even on an address that other hosts can reach.
         #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -147,7 +148,8 @@ settings! {
         /// by sending the call again.
         idempotent_for: Span,
         /// Further headers that differ between a request and its retry, such as X-Trace or X-Try-*.
-        /// Under a guessed intent, any other header makes another request.
+        /// If the intent is guessed, requests that differ in any other header count as different
+        /// requests.
         ignored_headers: Words,
         /// Answers that count as a success: HTTP statuses, JSON-RPC errors, isError or failed.
         #[arg(allow_hyphen_values = true)]
@@ -213,7 +215,8 @@ impl RuleSettings {
 }
 
 impl Settings {
-    /// These flags, completed by the file and the environment.
+    /// Returns these flags, with missing values filled in from the settings file and the
+    /// environment.
     pub(crate) fn load(&self) -> Result<Self> {
         let file = self
             .config

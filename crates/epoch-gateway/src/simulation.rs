@@ -1,4 +1,5 @@
-//! Two gateways, their ledger, their callers and two APIs in one thread, from a seed.
+//! Simulates two gateways, their ledger, their callers and two APIs in one thread. A seed
+//! determines the run.
 //!
 //! The routes, the gate and the SQLite ledger are the real ones. Time is tokio's paused clock, and
 //! a crash drops the runtime. `judge.rs` compares what callers were told with what the APIs did.

@@ -1,4 +1,4 @@
-//! Reads from a stored answer, of either protocol, how its call has ended.
+//! Reads how a call ended from its stored HTTP or MCP answer.
 
 use crate::http::answer;
 use crate::mcp::result;

@@ -2,7 +2,7 @@
 
 use crate::refusal::{Refusal, Result};
 
-/// A request's value for a variable.
+/// A function that returns the request's value for a variable.
 pub(crate) type Values<'a> = &'a dyn Fn(&str) -> Result<Option<String>>;
 
 #[derive(Debug, thiserror::Error)]
@@ -46,8 +46,8 @@ impl Template {
         Ok(Self { start, variables })
     }
 
-    /// Parses a template that may use only the `known` variables. In those, a final dot stands for
-    /// any further name, as in `body.`.
+    /// Parses a template that may use only the `known` variables. An entry that ends in a dot, such
+    /// as `body.`, allows any name after the dot.
     pub(crate) fn parse_using(text: &str, known: &[&str]) -> Result<Self, TemplateError> {
         let template = Self::parse(text)?;
         for (name, _) in &template.variables {

@@ -1,8 +1,8 @@
 //! What a check's answer proves.
 //!
-//! **Invariant:** an answer is a hit only if it shows the thing itself. It is a miss only if it is
-//! the API's own 404, or a complete list without the thing. All else is unclear, and leaves the
-//! call in doubt.
+//! **Invariant:** an answer is a hit only if it shows the resource that the check looks for. It is
+//! a miss only if it is the API's own 404, or a complete list without that resource. All else is
+//! unclear, and leaves the call in doubt.
 //!
 //! A maintenance page, a login page and a search that repeats its query all answer 200. Taking one
 //! for a hit reports a success that did not happen, and taking it for a miss causes a second
@@ -121,7 +121,8 @@ fn is_listed(json: &Value, wanted: &str) -> bool {
     }
 }
 
-/// Whether `json` is a list, or an envelope that shows that its list has no further page.
+/// Whether `json` is a complete list: either a bare array, or an object that wraps a list and shows
+/// that no further page follows.
 fn is_whole_list(json: &Value) -> bool {
     fn members(json: &Value) -> Vec<(String, &Value)> {
         let mut all = Vec::new();
@@ -139,8 +140,8 @@ fn is_whole_list(json: &Value) -> bool {
     else {
         return json.is_array();
     };
-    // For each member that concerns paging, such as `total` or `next`, whether it says that the
-    // list is complete.
+    // Record, for each member that concerns paging (such as `total` or `next`), whether it says
+    // that the list is complete.
     let says_all: Vec<_> = members
         .iter()
         .filter_map(|(name, value)| {
@@ -157,8 +158,8 @@ fn is_whole_list(json: &Value) -> bool {
     !says_all.contains(&false) && (length == 0 || says_all.contains(&true))
 }
 
-/// Whether `wanted` occurs, but not within a longer word: `order-1` is not in `order-12`. In JSON,
-/// it may be escaped in any way.
+/// Whether `wanted` occurs in `body` other than as part of a longer word: `order-1` does not match
+/// `order-12`. In a JSON body, `wanted` may be escaped in any way.
 fn mentions(body: &str, wanted: &str) -> bool {
     let is_word = |letter: char| letter.is_alphanumeric() || "-_".contains(letter);
     let joins = |a: &str, b: &str| a.ends_with(is_word) && b.starts_with(is_word);

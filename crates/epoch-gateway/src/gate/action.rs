@@ -29,8 +29,8 @@ pub(crate) struct Action {
 }
 
 impl Action {
-    /// A barrier for the certificate's own scope. A certificate may always raise that scope's
-    /// fence.
+    /// Creates a barrier for the certificate's own scope. A certificate may always raise that
+    /// scope's fence.
     pub(crate) fn barrier(credentials: Credentials, wait: Duration) -> Self {
         Self {
             target: Target::Under(String::new()),
@@ -95,11 +95,13 @@ pub(crate) enum Passed<A> {
 /// Why a call gets a stored answer.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Replay {
-    /// The call's named intent is done.
+    /// The call has an explicitly named intent, and that intent is already done.
     Named,
-    /// An equal request is done, and this call is treated as its retry.
+    /// The call's intent was guessed. An equal request is already done, so this call is treated as
+    /// its retry.
     Guessed,
-    /// An equal request under the call's named intent has failed, and may have acted.
+    /// An equal request with the same explicitly named intent has failed, but may have had an
+    /// effect.
     Failure,
 }
 

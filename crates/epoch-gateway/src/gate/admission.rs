@@ -133,8 +133,9 @@ impl Gate {
                     if in_doubt && let Some(permit) = self.take_over(action, call, permit).await? {
                         return Ok(Admission::TakeOver(permit));
                     }
-                    // A repeated call does not wait for its own first try. Without an intent id, it
-                    // would be admitted as a second call as soon as the first is done.
+                    // If this call repeats the open call, do not wait for that call. Without an
+                    // intent id, the repeat would be admitted as a second call as soon as the first
+                    // is done.
                     let waits = !is_repeat && uptime() < wait_until;
                     if waits {
                         sleep(pause).await;
@@ -206,7 +207,7 @@ fn count_replay(action: &Action, permit: &Permit, is_failure: bool) -> Replay {
     }
 }
 
-/// What the caller of a barrier gets.
+/// Builds the receipt that the caller of a barrier gets.
 fn barrier_receipt(entry: &Entry, raised: bool, revision: u64) -> serde_json::Value {
     json!({
         "scope": entry.scope,
@@ -217,7 +218,7 @@ fn barrier_receipt(entry: &Entry, raised: bool, revision: u64) -> serde_json::Va
     })
 }
 
-/// The refusal of an action that has stopped waiting for the open `call`.
+/// Builds the refusal for an action that has given up waiting for the open `call`.
 fn blocked_by(call: Uuid, in_doubt: bool) -> Refusal {
     let (reason, state) = match in_doubt {
         true => (Reason::CallInDoubt, "may have taken effect"),

@@ -1,4 +1,4 @@
-//! An admitted call, from its permit to its stored outcome.
+//! Forwards an admitted call, and stores its outcome.
 //!
 //! **Invariant:** a call is closed only by evidence: the upstream's answer, or the certainty that
 //! nothing was sent. A time-out or a lost connection puts it in doubt, where it stays open. If a
@@ -66,8 +66,8 @@ impl Gate {
         let in_doubt = self.record_outcome(call, Err(Failure::Lost(cause))).await;
         caller.reply(in_doubt);
 
-        // The caller no longer waits, but keep waiting for the answer. If it arrives, no operator
-        // has to resolve the doubt.
+        // Keep waiting for the answer, although the caller has stopped waiting. If the answer
+        // arrives, no operator has to resolve the doubt.
         let linger = action.idempotent_for.unwrap_or(LINGER);
         if let Ok(late) = timeout(linger, sending).await {
             drop(self.record_outcome(call, late).await);

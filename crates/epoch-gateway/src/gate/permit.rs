@@ -16,7 +16,7 @@ use uuid::Uuid;
 use crate::clock::uptime;
 use crate::effect::Effect;
 
-/// The right to send one call, until its first lease ends.
+/// The right to send one call. It expires when the call's first lease in the ledger ends.
 pub(crate) struct Permit {
     pub(crate) call: Uuid,
     /// The intent that the ledger has matched. The upstream's idempotency key is derived from it.
@@ -48,7 +48,7 @@ impl Permit {
         }
     }
 
-    /// A new permit for the same call and key.
+    /// Returns a new permit for the same call and the same idempotency key.
     pub(crate) fn again(&self) -> Self {
         Self {
             intent: self.intent.clone(),
@@ -72,7 +72,8 @@ impl Permit {
 /// failure.
 pub(crate) type Sent<A> = Result<(A, Ending), Failure>;
 
-/// What the ledger stores of a call: its [`Effect`], with the answer where that can be replayed.
+/// What the ledger stores about a call: its [`Effect`], and also its answer if the answer can be
+/// replayed.
 #[derive(Debug, Clone)]
 pub(crate) enum Ending {
     Done(Vec<u8>),

@@ -1,4 +1,5 @@
-//! Whether a write could pass now. Only a write shows that: a full disk still answers reads.
+//! Tests whether a write could pass now. The test must itself write to the ledger, because a full
+//! disk still answers reads.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,7 +11,8 @@ use super::{Gate, LOG_TARGET};
 use crate::refusal::Refusal;
 
 impl Gate {
-    /// Counts, logs and records a refusal. `entry` is known once the certificate has verified.
+    /// Counts, logs and records a refusal. `entry` is given only if the certificate has been
+    /// verified.
     pub(crate) async fn report_refusal(
         &self,
         refusal: &Refusal,

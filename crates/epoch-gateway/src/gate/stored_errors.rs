@@ -1,4 +1,4 @@
-//! Intents that are stored as done, although their answer is an error.
+//! Corrects intents that are stored as done although their answer is an error.
 //!
 //! Gateways of format 4 stored most errors as done, and so does a rule that lists an error under
 //! `done`. The ledger does not parse answers, so no migration can find these intents. The gate
@@ -32,9 +32,9 @@ impl Gate {
         if effect.is_none_or(|effect| effect == Effect::Done) {
             return Ok(false);
         }
-        // The library counts a task's equal calls in their intent ids. If the id with the next
-        // count has been used, the task has already retried this call under that id. Sending this
-        // call would then repeat the retry's effect.
+        // The client library numbers a task's equal calls, and puts that number in each intent id.
+        // If the id with the next number has been used, the task has already retried this call
+        // under that id. Sending this call would then repeat the retry's effect.
         if let Some(next) = library_ids::next_count(intent.as_str())
             && self
                 .ledger

@@ -35,8 +35,8 @@ pub(super) async fn verify(cluster: &dyn Cluster, action: &Action) -> Result<Ent
     })
 }
 
-/// The refusal for a failed verification. Without a trust bundle the fault is the gateway's, so the
-/// caller is told to retry.
+/// Builds the refusal for a failed verification. Without a trust bundle the fault is the gateway's,
+/// so the caller is told to retry.
 pub(super) fn unverified(error: &VerifyError) -> Refusal {
     match error {
         VerifyError::NoBundle | VerifyError::BundleExpired { .. } => Refusal::not_forwarded(

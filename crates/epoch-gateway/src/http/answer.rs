@@ -80,7 +80,7 @@ pub(crate) fn passed(passed: Passed<Answer>) -> Answer {
 
 fn replayed(outcome: &[u8], kind: Replay) -> Answer {
     let mut answer = decode(outcome).unwrap_or_else(|| match kind {
-        // Use 422, after which no client repeats a request by itself.
+        // Use status 422, because no client retries it automatically.
         Replay::Failure => stand_in(StatusCode::UNPROCESSABLE_ENTITY, FAILED_BEFORE),
         Replay::Named | Replay::Guessed => omitted(StatusCode::OK),
     });
@@ -97,7 +97,7 @@ fn replayed(outcome: &[u8], kind: Replay) -> Answer {
     answer
 }
 
-/// Stands in for an answer that is not stored.
+/// Builds the response that is replayed when the original answer was not stored.
 fn omitted(status: StatusCode) -> Answer {
     stand_in(
         status,
@@ -112,7 +112,7 @@ fn stand_in(status: StatusCode, detail: &str) -> Answer {
     answer
 }
 
-/// Encodes an answer for the ledger. Of a large answer, only the status is stored.
+/// Encodes an answer for the ledger. If the answer is large, only its status is stored.
 pub(crate) fn encode(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Vec<u8> {
     let mut stored = format!("{MAGIC}{}\n", status.as_str()).into_bytes();
     for (name, value) in headers

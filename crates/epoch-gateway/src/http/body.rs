@@ -1,4 +1,4 @@
-//! Request bodies, which are read whole, within a budget of memory.
+//! Reads each request body completely, within a memory budget.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -135,8 +135,9 @@ async fn check(ledger: &Ledger, site: &ArcSwap<Site>, call: &CallRecord) -> Resu
     Ok(())
 }
 
-/// Sends the call's check, and returns the variant of the check whose answer counts, with that
-/// answer. Fails if the check finds an effect that another call may have caused.
+/// Sends the call's check, which may have a variant for each idempotency key. Returns the deciding
+/// variant together with its answer. Fails if the check finds an effect that another call may have
+/// caused.
 async fn find(
     ledger: &Ledger,
     site: &Site,

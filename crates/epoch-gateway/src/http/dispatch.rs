@@ -1,4 +1,4 @@
-//! Sorts requests into the gateway's own, reads, writes and MCP messages.
+//! Sorts requests into four kinds: requests to the gateway itself, reads, writes and MCP messages.
 //!
 //! **Invariant:** a request bypasses the gate only if it is a read that no route fences, if its
 //! route is read-only, or if it is MCP traffic other than a fenced tool call. A write without a
@@ -57,7 +57,7 @@ impl Server {
         response
     }
 
-    /// Handles one request. An `Err` is a refusal from before the request reached the gate.
+    /// Handles one request. An `Err` means that the request was refused before it reached the gate.
     async fn dispatch(&self, head: &Parts, body: Incoming) -> Result<Response<Body>> {
         let site = self.site.load_full();
         let timeout = site.settings.rule.timeout();

@@ -61,7 +61,7 @@ fn name_in(address: &str) -> Option<String> {
     Some(uri.host()?.trim_end_matches('.').to_ascii_lowercase())
 }
 
-/// Whether no outsider can own the name.
+/// Whether the host name is one that no outsider can register.
 fn is_unregistrable(name: &str) -> bool {
     name.parse::<IpAddr>().is_ok()
         || name.starts_with('[')

@@ -16,7 +16,7 @@ use crate::gate::{Action, Permit};
 use crate::library_ids;
 use crate::rule::{Rule, hash};
 
-/// How one action gets its key.
+/// Decides which idempotency key the upstream gets for one action.
 #[derive(Clone, Copy)]
 pub(crate) struct Keying {
     /// Whether the key derived from the intent replaces a key that the caller has chosen.

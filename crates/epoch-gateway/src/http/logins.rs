@@ -1,5 +1,5 @@
-//! The latest callers' credentials, so that a check can authenticate as its call's caller. They
-//! stay in memory: the ledger has only their digests.
+//! Remembers the latest callers' credentials, so that a check can authenticate as the caller of the
+//! call that it checks. The credentials stay in memory: the ledger has only their digests.
 
 use std::collections::VecDeque;
 

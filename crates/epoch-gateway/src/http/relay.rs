@@ -20,7 +20,8 @@ use super::answer::{Answer, refused, whole};
 use super::body::Body;
 use crate::refusal::{Refusal, Result};
 
-/// A caller that reads nothing for so long is dropped. It may be paused, and must not keep its call open.
+/// The gateway drops a caller that reads nothing for this long. The caller may be paused, and must
+/// not keep its call open.
 const READ_WITHIN: Duration = Duration::from_secs(10);
 
 enum Piece {
@@ -46,7 +47,7 @@ impl Relay {
         self.send(Piece::Chunk(chunk)).await;
     }
 
-    /// Ends the response before the call has ended.
+    /// Completes the response to the caller while the call itself is still open.
     pub(crate) async fn end(&mut self, answer: Answer) {
         self.send(Piece::End(Ok(answer))).await;
     }

@@ -38,7 +38,8 @@ pub(crate) fn screen(head: &Parts) -> Result<()> {
     if head.uri.authority().is_some() || !head.uri.path().starts_with('/') {
         return refuse("absolute URIs; use it as the base URL, not as a forward proxy");
     }
-    // TRACE would echo the upstream's credential. Some servers read `delete` as DELETE.
+    // Refuse TRACE, because it would echo the upstream's credential. Refuse lower-case methods,
+    // because some servers read `delete` as DELETE.
     let method = head.method.as_str();
     if ["TRACE", "TRACK", "CONNECT"].contains(&method) || method.contains(char::is_lowercase) {
         return refuse("this method");
@@ -118,7 +119,8 @@ pub(crate) fn query(head: &Parts) -> &[u8] {
     head.uri.query().unwrap_or_default().as_bytes()
 }
 
-/// A field of a query or a form. Some parsers also split at `;`, or read `id[]` as `id`.
+/// Reads a field of a query or a form. Fails if the upstream could read a different value: some
+/// parsers also split at `;`, or read `id[]` as `id`.
 pub(crate) fn field(form: &[u8], name: &str) -> Result<Option<String>> {
     let loose = form
         .split(|byte| *byte == b';')
@@ -142,8 +144,8 @@ pub(crate) fn field(form: &[u8], name: &str) -> Result<Option<String>> {
     Ok(exact.map(|(_, value)| value.into_owned()))
 }
 
-/// The path's decoded segments, without the empty one after a final slash. The path itself is
-/// forwarded unchanged.
+/// Returns the path's decoded segments, omitting the empty segment after a final slash. The path
+/// itself is forwarded unchanged.
 pub(crate) fn segments(path: &str, allows_slashes: bool) -> Result<Vec<Cow<'_, str>>> {
     let decode = |raw| {
         let segment = percent_decode_str(raw).decode_utf8().ok()?;
@@ -168,7 +170,7 @@ pub(crate) fn segments(path: &str, allows_slashes: bool) -> Result<Vec<Cow<'_, s
     })
 }
 
-/// A body, read as its headers say.
+/// A request body, interpreted according to the request's headers.
 pub(crate) struct Content<'a> {
     bytes: &'a [u8],
     /// Whether the body is a form, or the reason why its fields cannot be read.
@@ -278,7 +280,8 @@ pub(crate) mod tests {
     pub(crate) const JSON: &str = "Content-Type: application/json";
     pub(crate) const FORM: &str = "Content-Type: application/x-www-form-urlencoded";
 
-    /// `line` is a method and a target. `headers` has one header a line.
+    /// Builds a request head. `line` has the method and the target, and `headers` has one header on
+    /// each line.
     pub(crate) fn head(line: &str, headers: &str) -> Parts {
         let (method, target) = line.split_once(' ').unwrap();
         let mut request = hyper::Request::builder().method(method).uri(target);

@@ -1,5 +1,5 @@
-//! Which requests a route matches, and the values of its path's variables. The first route that
-//! matches applies.
+//! Matches requests against a route, and extracts the values of the path's variables. The first
+//! route that matches applies.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -12,8 +12,9 @@ use crate::rule::Rule;
 use crate::settings::RuleSettings;
 use crate::template::Template;
 
-/// The methods that a route may name: HTTP's and WebDAV's. A route with a mistyped method would
-/// leave its requests to a laxer route.
+/// The methods that a route may name: HTTP's and WebDAV's. Other names are refused, because a route
+/// with a mistyped method would match nothing, and its requests could fall through to a laxer
+/// route.
 const METHODS: &str = "GET HEAD OPTIONS POST PUT PATCH DELETE QUERY PURGE \
     COPY LOCK MERGE MKCOL MOVE PROPFIND PROPPATCH REPORT SEARCH UNLOCK";
 
@@ -125,7 +126,7 @@ impl Route {
         Some(captures)
     }
 
-    /// Whether this route matches every request of a later route.
+    /// Whether this route matches every request that the `later` route matches.
     pub(super) fn hides(&self, later: &Self) -> bool {
         let sample = |segment: &Template| {
             segment

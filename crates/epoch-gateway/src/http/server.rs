@@ -31,7 +31,7 @@ use crate::settings::{Settings, WrongSettings};
 /// close an idle connection first.
 const IDLE_MAX: Duration = Duration::from_secs(75);
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
-/// How long reads and streams may go on after the last write of a drain.
+/// During a drain, how long reads and streams may continue after the last write has ended.
 const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 /// The largest request head. A certificate with nine signatures fits.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
@@ -186,7 +186,8 @@ impl Server {
     }
 }
 
-/// Raises the limit of open files, and leaves enough of them for the upstream and the ledger.
+/// Raises the limit on open files, and returns how many connections to accept. The result leaves
+/// enough file descriptors for the upstream and the ledger.
 fn connections_max() -> usize {
     if let Err(error) = crate::platform::raise_open_files_limit() {
         tracing::debug!(%error, "the limit of open files stays");

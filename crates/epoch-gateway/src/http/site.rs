@@ -1,4 +1,5 @@
-//! All that a reload replaces: routes, tools, the upstream and the TLS certificate.
+//! A site holds everything that a reload replaces: routes, tools, the upstream and the TLS
+//! certificate.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -107,7 +108,7 @@ impl Site {
         })
     }
 
-    /// When the files that are renewed in place were last changed.
+    /// Returns the last change time of each file that may be renewed in place.
     pub(super) fn files(settings: &Settings) -> Vec<Option<(i64, i64)>> {
         let paths = [
             &settings.header_file,

@@ -12,7 +12,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::settings::{Settings, pair, read_text};
 
-/// `None` if the gateway serves plaintext.
+/// Builds the TLS acceptor, or returns `None` if the gateway serves plaintext.
 pub(super) fn acceptor(settings: &Settings) -> Result<Option<TlsAcceptor>> {
     let Some((cert, key)) = pair(
         &settings.tls_cert,

@@ -69,7 +69,8 @@ impl Upstream {
         }
     }
 
-    /// The caller's request for the upstream: without the gateway's headers, and framed anew.
+    /// Builds the upstream's request from the caller's. It removes the gateway's headers, and
+    /// frames the body anew.
     pub(crate) fn request(&self, head: &Parts, body: Bytes) -> Outgoing {
         let mut head = head.clone();
         head.version = Version::HTTP_11;
@@ -85,7 +86,7 @@ impl Upstream {
         Request::from_parts(head, Full::new(body))
     }
 
-    /// Sends a request whose answer the gateway reads or stores, at most once.
+    /// Sends a request at most once. Use this when the gateway reads or stores the answer.
     pub(crate) async fn call(
         &self,
         mut request: Outgoing,

@@ -29,7 +29,8 @@ use crate::effect::{Effect, EffectTable, may_be_kept};
 use crate::gate::{Action, Ending, Gate, Permit, Sent};
 use crate::rule::Rule;
 
-/// An idempotent upstream's answer may have this size, however small `body_max` is.
+/// The lower bound for the size limit on an idempotent upstream's answer. It applies however small
+/// `body_max` is.
 const ANSWER_BYTES_MIN: usize = 32 << 20;
 
 /// Returns the caller's response: the upstream's answer, a replay or a refusal.
@@ -113,8 +114,8 @@ fn ending(effect: Effect, head: &response::Parts, body: &[u8]) -> Ending {
     }
 }
 
-/// Reads the answer to its end, because the upstream may act until then.
-/// Returns what it has not streamed.
+/// Reads the answer to its end, because the upstream may act until then. Returns the part of the
+/// answer that has not been streamed to the caller.
 async fn receive(
     response: Response<Reply>,
     call: Uuid,

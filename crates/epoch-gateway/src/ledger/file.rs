@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::error::{LedgerError, Result};
 use crate::clock::uptime;
 
-/// How long another process may take to make a new file.
+/// How long to wait for another process that is creating a new ledger file.
 const CREATED_WITHIN: Duration = Duration::from_secs(5);
 /// With fewer free bytes than this, the disk counts as full: a batch of large answers would not
 /// fit.

@@ -25,8 +25,8 @@ const BATCH_MAX: usize = 256;
 /// The most queued jobs. Beyond this, the disk is not keeping up, and further operations fail at
 /// once.
 const QUEUED_MAX: usize = 16_384;
-/// The time-out for a job, in case the disk hangs. It is longer than two of SQLite's waits for a
-/// lock.
+/// The time-out for a job, in case the disk hangs. It is more than twice the time that SQLite waits
+/// for a lock.
 const ANSWER_WITHIN: Duration = Duration::from_secs(12);
 
 /// The handle by which tasks queue jobs for the ledger's thread.
@@ -57,7 +57,8 @@ pub(crate) struct Job {
 }
 
 impl Committer {
-    /// A committer without a thread. The caller must commit the jobs of the queue.
+    /// Creates a committer that has no thread. The caller must itself commit the jobs in the
+    /// returned queue.
     pub(crate) fn with_queue() -> (Self, mpsc::Receiver<Job>) {
         let (jobs, queue) = mpsc::channel(QUEUED_MAX);
         let committer = Self {

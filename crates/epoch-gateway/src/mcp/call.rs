@@ -1,4 +1,4 @@
-//! A fenced tool call, over any transport: its way through the gate, and its outcome.
+//! Takes a fenced tool call through the gate, over any transport, and determines its outcome.
 //!
 //! **Invariant:** the call stays open until the tool has ended, which may be after the server's
 //! first response. That response can name a *task* that goes on running. The caller then gets it at

@@ -13,8 +13,9 @@ use crate::mcp::result;
 use crate::refusal::{Refusal, Result};
 use crate::settings::read_text;
 
-/// The requests that describe the server or the connection, and show no data. They always pass, so
-/// that a client can connect, and its model can read a refusal. An unknown method counts as a read.
+/// These requests only describe the server or the connection, and show no data. They always pass,
+/// so that a client can connect and its language model can read a refusal. An unknown method counts
+/// as a read.
 const SHOW_NO_DATA: [&str; 8] = [
     "initialize",
     "logging/setLevel",

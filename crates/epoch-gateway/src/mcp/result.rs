@@ -1,4 +1,4 @@
-//! The responses that the gateway makes, stores and replays. They get their id later.
+//! Builds, stores and replays the gateway's MCP responses. Their JSON-RPC id is filled in later.
 
 use epoch_core::Reason;
 use epoch_guard::ledger::OUTCOME_BYTES_MAX;
@@ -19,8 +19,8 @@ const MAGIC: &[u8] = b"mcp1 ";
 const REPLAY_NOTICE: &str =
     "REPLAYED: this is the stored result of an earlier call. The tool was not run again.";
 
-/// A tool's result with one block of text. Frameworks show the model the text of a result with
-/// `isError`, but not that of a JSON-RPC or HTTP error.
+/// Builds a tool result with one block of text. Frameworks show the model the text of a result that
+/// has `isError`, but they do not show it the text of a JSON-RPC or HTTP error.
 fn text_result(text: &str, is_error: bool) -> Value {
     let content = json!([{"type": "text", "text": text}]);
     json!({"jsonrpc": "2.0", "result": {"resultType": "complete", "isError": is_error, "content": content}})
@@ -119,7 +119,8 @@ pub(super) fn replayed(outcome: &[u8], revision: u64, kind: Replay) -> Vec<u8> {
     )
 }
 
-/// Adds the notice to a response. It comes last, because programs read the first block.
+/// Adds the notice to a response. The notice goes last, because programs read the first content
+/// block.
 fn with_notice(response: &[u8], notice: &str) -> Option<Vec<u8>> {
     let envelope = Object::parse(response)?;
     if envelope.member("error").ok()?.is_some() {

@@ -1,4 +1,5 @@
-//! The sessions of revision 2025-11-25 that have fenced calls. Ending one would cut off their results.
+//! Tracks the MCP sessions (revision 2025-11-25) that have open fenced calls. Ending such a session
+//! would cut off the results of those calls.
 
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
@@ -11,7 +12,8 @@ const HEADER: &str = "mcp-session-id";
 pub(crate) struct Sessions(Mutex<Vec<(HeaderValue, CancellationToken)>>);
 
 impl Sessions {
-    /// Counts a call in the request's session, until the guard is dropped.
+    /// Registers an open call in the request's session. The registration lasts until the returned
+    /// guard is dropped.
     pub(super) fn enter(&self, headers: &HeaderMap) -> Option<DropGuard> {
         let session = headers.get(HEADER)?.clone();
         let over = CancellationToken::new();

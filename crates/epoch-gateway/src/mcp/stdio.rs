@@ -77,7 +77,8 @@ pub(crate) async fn wrap(
         front,
         run: RunFolder::find(settings.certificate_file.as_deref()),
     };
-    // A closed tracker still takes tasks. Closing only lets `wait` return whenever it is empty.
+    // A closed tracker still accepts tasks. Closing it only makes `wait` return whenever the
+    // tracker is empty.
     wrapper.calls.close();
     tokio::select! {
         () = wrapper.serve() => {}

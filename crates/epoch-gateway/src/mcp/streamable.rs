@@ -221,7 +221,7 @@ impl Transport for Streamable {
             (200..300, _) | (_, Some(Effect::Done | Effect::Failed)) if is_response => {
                 Ok(Response::Message(as_utf8(&body)))
             }
-            // Servers send a tool's own errors with these statuses too.
+            // Servers also use these HTTP statuses for errors that the tool itself raised.
             (400, None) if may_be_tools => Ok(Response::Message(as_utf8(&body))),
             (404, None) if may_be_tools && code == METHOD_NOT_FOUND => {
                 Ok(Response::Message(as_utf8(&body)))

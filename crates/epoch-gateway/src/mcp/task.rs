@@ -105,7 +105,8 @@ pub(super) async fn follow<T: Transport>(
     }
 }
 
-/// The response of a failed task, whose result need not say that it is an error.
+/// Marks the response of a failed task as an error, because the task's result may not say so
+/// itself.
 fn as_failure(response: Bytes) -> Bytes {
     let mark = || {
         let envelope = Object::parse(&response)?;

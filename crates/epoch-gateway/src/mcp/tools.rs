@@ -15,7 +15,7 @@ use crate::refusal::{Refusal, Result, excerpt};
 use crate::rule::{Rule, Write};
 use crate::settings::{RuleSettings, Settings};
 
-/// The gateway answers this tool itself.
+/// The name of the barrier tool, whose calls the gateway answers itself.
 const BARRIER: &str = "epochd/barrier";
 /// The URL that a proof for a tool call must name. A proof needs a URL, and a call over stdio has
 /// none.

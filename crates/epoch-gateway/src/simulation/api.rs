@@ -1,4 +1,5 @@
-//! The APIs, which fail in every way. Only `/pay` honours idempotency keys.
+//! The simulated APIs. They can fail in every possible way, and only `/pay` honours idempotency
+//! keys.
 
 use hyper::Response;
 

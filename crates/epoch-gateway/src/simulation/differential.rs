@@ -1,4 +1,5 @@
-//! The same job with and without a gateway, from a seed.
+//! Runs the same job with and without a gateway, and compares the effects. A seed determines the
+//! job.
 //!
 //! **Promise:** without a handover, a job has the same effects either way, except that the gateway
 //! repeats no action that has or may have happened. With handovers, each success has one effect.
@@ -22,7 +23,7 @@ use super::judge::Tally;
 use super::{first_seed_and_calls, run_calls};
 use crate::clock::simulated;
 
-/// Runs one job alone, and another with handovers.
+/// Runs one job without handovers, and another job with handovers.
 fn run(seed: u64, tally: &mut Tally) -> Result<(), String> {
     let mut rng = Rng::with_seed(seed);
     let mut builder = tokio::runtime::Builder::new_current_thread();

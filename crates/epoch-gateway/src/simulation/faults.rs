@@ -1,5 +1,5 @@
-//! One run of the gateways from start to crash, with its faults: handovers, failed commits, and the
-//! crash itself.
+//! Runs the gateways once, from start to crash, and injects faults: handovers, failed commits, and
+//! the crash itself.
 
 use std::sync::Arc;
 use std::time::Duration;

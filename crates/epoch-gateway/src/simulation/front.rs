@@ -1,4 +1,4 @@
-//! What `http/write.rs` does, without the sockets.
+//! Does what `http/write.rs` does, but without sockets.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::http::request::{Content, segments};
 use crate::http::site::Site;
 use crate::http::{action, write};
 
-/// Returns the call's id, and the caller's answer. `serve` is the upstream, and gets its headers.
+/// Returns the call's id, and the caller's answer. `serve` plays the upstream, and receives the
+/// headers that the upstream would get.
 pub(super) async fn post<F>(
     site: &Site,
     gate: Arc<Gate>,

@@ -62,8 +62,8 @@ fn fault_in(told: &Told, effects: &[AppliedWrite]) -> Option<String> {
         return (!is_own).then(|| "a success with another call's answer".to_owned());
     }
     let is_doubt = match reason {
-        // The doubt is this call's only if the header names it. Otherwise it is an earlier call's,
-        // and this call was refused.
+        // This call is in doubt only if the `epoch-call` header names it. Otherwise an earlier call
+        // is in doubt, and this call was refused.
         Some("CALL_IN_DOUBT") => told.header("epoch-call") == Some(&told.call.to_string()),
         Some(_) => false,
         None => told.answer.status().is_server_error(),

@@ -1,5 +1,5 @@
-//! The callers. Each worker of a job makes all its writes, from the first, and repeats each until
-//! it has a final answer.
+//! The simulated callers. Each worker makes all of its job's writes, starting at the first, and
+//! repeats each write until it gets a final answer.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! All that outlasts a crash of the gateways.
+//! The part of the simulation's state that survives a crash of the gateways.
 
 use std::sync::Arc;
 use std::time::Duration;

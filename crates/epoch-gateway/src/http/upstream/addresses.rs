@@ -32,7 +32,8 @@ impl UpstreamAddresses {
         }
     }
 
-    /// The first call also starts the refreshes, which end when `self` is dropped.
+    /// Returns the upstream's addresses. The first call also starts the periodic refreshes, which
+    /// end when `self` is dropped.
     pub(super) async fn look_up(&self) -> io::Result<Vec<SocketAddr>> {
         self.refreshing.call_once(|| {
             let authority = Arc::downgrade(&self.authority);

@@ -68,8 +68,8 @@ impl Pool {
         })
     }
 
-    /// Writes the request at most once. hyper returns a failed request, which can then be tried on
-    /// another connection, only if it has written none of it.
+    /// Writes the request at most once. A failed request is tried on another connection only if
+    /// hyper hands it back, which hyper does only if it has written none of the request.
     pub(super) async fn send(
         self: &Arc<Self>,
         mut request: Outgoing,

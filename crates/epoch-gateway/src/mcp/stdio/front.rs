@@ -28,8 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Front(Pid);
 
 impl Front {
-    /// The front of this process. `None` if the client started this process directly, which must
-    /// then [be the front](Self::run).
+    /// Returns this process's front. Returns `None` if the client started this process directly. In
+    /// that case this process must [run as the front](Self::run).
     pub(crate) fn of_this_process() -> Option<Self> {
         let id: u32 = env::var(VARIABLE).ok()?.parse().ok()?;
         Pid::from_raw(id.try_into().ok()?).map(Self)
@@ -61,7 +61,7 @@ impl Front {
         }
     }
 
-    /// Moves the wrapper out of the reach of signals to its front's process group.
+    /// Detaches the wrapper, so that signals to its front's process group do not reach it.
     pub(super) fn detach() -> Result<Self> {
         let front = Self::of_this_process().context("the wrapper has no front")?;
         setsid().with_context(|| format!("cannot start a session; unset {VARIABLE}"))?;

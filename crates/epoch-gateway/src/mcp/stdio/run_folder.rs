@@ -1,4 +1,4 @@
-//! The folder of the `epochctl run` above this wrapper.
+//! The folder of the `epochctl run` process under which this wrapper runs.
 //!
 //! When its scope is lost, `run` kills all descendants, except a wrapper that has announced an open
 //! call here. `open_calls.rs` in `epochctl-supervisor` defines these files.
@@ -23,8 +23,8 @@ pub(super) struct RunFolder {
 }
 
 impl RunFolder {
-    /// Finds the folder of the enclosing `epochctl run`. MCP clients pass on few variables, so the
-    /// certificate's path may be the only sign of it.
+    /// Finds the folder of the enclosing `epochctl run`. MCP clients pass on few environment
+    /// variables, so the certificate's path may be the only clue to that folder.
     pub(super) fn find(certificate_file: Option<&Path>) -> Option<Self> {
         let named = std::env::var_os("EPOCH_LEASE_FILE").map(PathBuf::from);
         let lease = named.or_else(|| Some(certificate_file?.with_file_name("lease")))?;
@@ -38,7 +38,7 @@ impl RunFolder {
         fs::read_to_string(&self.lease).is_ok_and(|text| text == format!("{FORMAT} 0\n"))
     }
 
-    /// Asks `run` to spare this process and its server, for at most `limit`.
+    /// Asks `epochctl run` not to kill this process and its server, for at most `limit`.
     pub(super) fn announce(&self, limit: Duration) -> io::Result<OpenCall> {
         let calls = self.lease.with_file_name("calls");
         let path = calls.join(Uuid::new_v4().to_string());

@@ -83,8 +83,8 @@ impl Wrapper<'_> {
         self.calls.wait().await;
     }
 
-    /// Forwards a message that needs no fence. Later messages wait behind a read's barrier, so that
-    /// the server gets them in order.
+    /// Forwards a message that needs no fence. If a read has to wait for a barrier, later messages
+    /// wait too, so that the server gets all messages in order.
     async fn pass_unfenced(&self, message: &Message) {
         let wait = self.settings.rule.wait();
         if let Some(file) = &self.settings.certificate_file
@@ -149,7 +149,8 @@ impl Wrapper<'_> {
         token
     }
 
-    /// Asks the `epochctl run` above this wrapper, if there is one, to spare it during the action.
+    /// If this wrapper runs under `epochctl run`, asks `run` not to kill the wrapper during the
+    /// action.
     fn announce(&self, action: &Action) -> Option<OpenCall> {
         let limit = action.wait.saturating_add(action.timeout);
         let announced = self

@@ -1,4 +1,4 @@
-//! A real gate on a ledger in memory, with its routes, its tools and its operator.
+//! Runs a real gate on an in-memory ledger, with its routes and tools, and plays its operator.
 
 use std::sync::Arc;
 

@@ -18,15 +18,15 @@ pub(super) enum Api {
 /// Who gives the action its intent id.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Naming {
-    /// The caller, with a key that no other action has.
+    /// The caller names the intent, with a key that no other action has.
     Key,
-    /// The route, from a value of the request.
+    /// The route builds the intent id from a value in the request.
     Route,
-    /// The caller, with a task's intent. Actions in different scopes share it.
+    /// The caller passes a task's intent id. Actions in different scopes share that id.
     TaskIntent,
-    /// The route, as `{digest}`.
+    /// The route builds the intent id from the template `{digest}`.
     Digest,
-    /// The library, as it does under a task.
+    /// The client library generates the intent id, as it does by default within a task.
     TaskDefault,
 }
 
@@ -101,15 +101,16 @@ pub(super) struct Action {
     /// The request's value. Values recur, and some actions differ only in their header.
     pub(super) value: usize,
     pub(super) header: usize,
-    /// Set if the worker's first version of the request has a mistake. It is how the upstream
-    /// always answers that version.
+    /// If the worker's first version of the request has a mistake, this is how the upstream always
+    /// answers that version. Otherwise it is `None`.
     pub(super) mistake: Option<Behaviour>,
     /// Whether the worker goes on without correcting the mistake.
     pub(super) is_given_up: bool,
 }
 
 impl Action {
-    /// Whether the action's API keeps an error forever, under the caller's own key.
+    /// Whether the action can get stuck: it uses the caller's own idempotency key, and its API
+    /// keeps returning an error that it has stored for that key.
     pub(super) fn can_be_stuck(self) -> bool {
         self.naming == Naming::Key && matches!(self.api, Api::Keyed | Api::Resent)
     }

@@ -38,7 +38,8 @@ struct Known {
 }
 
 impl Known {
-    /// If the gateway must not repeat the action, the answer that the caller must get instead.
+    /// Returns the answer that the caller must get if the gateway must not repeat the action, and
+    /// `None` otherwise.
     fn withheld(&self, action: &Action, made: &Made) -> Option<Told> {
         let has_failed = self.may_have_acted[usize::from(made.has_mistake)];
         if self.is_in_doubt {

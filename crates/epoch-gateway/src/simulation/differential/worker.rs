@@ -1,4 +1,5 @@
-//! The workers of one job. Each begins at the first action, and all but the last are replaced on the way.
+//! Runs the workers of one job. Each worker begins at the job's first action, and every worker but
+//! the last is replaced partway.
 
 use epoch_core::{PayloadDigest, Task};
 use fastrand::Rng;
@@ -103,7 +104,7 @@ impl Worker<'_> {
         }
     }
 
-    /// Whether an API has answered from what it keeps under the caller's own key.
+    /// Whether an API has replayed an answer that it stored under the caller's own idempotency key.
     fn is_stuck(&self, place: usize) -> bool {
         let action = self.job[place];
         let Some(Event::Call(Made { served, .. })) = self.history.last() else {
