@@ -1,4 +1,5 @@
--- Detects rows that arrive without their fences, as by restoring one table or by ATTACH PARTITION.
+-- Detects rows that arrive without their fences, for example when one table is restored or a
+-- partition is attached.
 --
 -- Invariant: a table's rows count as fenced only if they passed its insert trigger. If that trigger is
 -- new or was altered, and the table has rows, the table's scopes get a cutoff (cutoffs.sql). The rows
@@ -69,7 +70,7 @@ BEGIN
     filled := ARRAY(SELECT u.target FROM unnest(unseen) u
         WHERE NOT (u.target = ANY (renewed) AND age(u.written_by) <= 0) AND epoch_guard.has_earlier_rows(u));
     IF hash <> (SELECT last_value FROM epoch_guard.examined_triggers) THEN
-        -- The cutoff does not add `skew`, so that a grant made right after protect() can write.
+        -- Do not add `skew` to the cutoff, so that a grant made right after protect() can write.
         PERFORM epoch_guard.raise_cutoff('epoch_guard.arrival_cutoff', epoch_guard.to_ms(clock_timestamp()))
         WHERE filled <> '{}';
         PERFORM setval('epoch_guard.examined_triggers', hash);

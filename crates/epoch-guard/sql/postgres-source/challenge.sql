@@ -1,9 +1,9 @@
 -- How a grant proves that it is still held, after fences may have been lost.
 --
--- Invariant: a holder's certificate that was issued before its scope's cutoff (cutoffs.sql) passes only
--- if its grant has answered the challenge, or a reseed has followed that cutoff. The cluster signs
--- certificates only for a current grant. So a replaced holder can get neither an answer nor a
--- certificate from after the cutoff.
+-- Invariant: if a holder's certificate was issued before its scope's cutoff (cutoffs.sql), it
+-- passes only if its grant has answered the challenge, or the guard was reseeded (reseed.sql) after
+-- that cutoff. The cluster signs certificates only for a current grant. So a replaced holder can
+-- get neither an answer nor a certificate from after the cutoff.
 
 -- For each scope, the last grant that has answered a challenge. `cutoff` and `start_id` identify the
 -- challenge.
@@ -142,8 +142,8 @@ CREATE FUNCTION epoch_guard.answer_in(payload jsonb) RETURNS text LANGUAGE sql I
     SELECT jsonb_path_query_first(payload, '$.aud[*] ? (@ starts with "epochd-challenge:")') #>> '{}'
 $$;
 
--- When the certificate was issued, in milliseconds. `iat` has only whole seconds, so the millisecond
--- comes from `jti`, which the cluster makes as a UUID of version 7.
+-- Returns when the certificate was issued, in milliseconds. `iat` has only whole seconds, so the
+-- millisecond comes from `jti`, which the cluster makes as a UUID of version 7.
 CREATE FUNCTION epoch_guard.issued_ms(payload jsonb) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
     SELECT least(epoch_guard.as_integer(payload -> 'iat', 50) * 1000 + 999,
         CASE WHEN (payload ->> 'jti') COLLATE "C" ~ '^[0-9a-f]{8}-[0-9a-f]{4}-7'

@@ -1,5 +1,6 @@
--- Stored multiples of the base point and of each trusted key (the comb method of Lim and Lee). With
--- them, a signature needs 7 doublings and 64 additions, in place of 252 and about 190.
+-- Stores multiples of the base point and of each trusted key (the comb method of Lim and Lee). With
+-- them, verifying a signature takes 7 doublings and 64 additions, instead of 252 doublings and
+-- about 190 additions.
 --
 -- Invariant: a comb changes only the cost of a verification. If one of its entries is missing,
 -- sum_by_combs() returns NULL, and ed25519_verify() falls back to sum_by_bits().

@@ -50,8 +50,8 @@ CREATE TABLE epoch_guard.config (
     floor_incarnation uuid,
     floor_epoch bigint,
 
-    -- The pin (cluster id and root key), and the payloads of the newest trust bundle and statement
-    -- whose signatures lead back to it.
+    -- These columns hold the pin (cluster id and root key), and the payloads of the newest trust
+    -- bundle and statement. The signatures of both lead back to the pin.
     cluster uuid,
     root bytea,
     bundle jsonb,

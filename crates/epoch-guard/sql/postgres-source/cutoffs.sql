@@ -11,7 +11,8 @@
 -- two objects, because its value must survive the rollback of a refused write.
 CREATE SEQUENCE epoch_guard.copy_cutoff MINVALUE 0;
 
--- The cutoff after a crash, a base backup or a promotion. The setting trust_failover ignores it.
+-- The cutoff after a crash, a base backup or a promotion. It is ignored if the setting
+-- trust_failover is on.
 CREATE SEQUENCE epoch_guard.recovery_cutoff MINVALUE 0;
 
 -- The start_id() for which copy_cutoff and recovery_cutoff are up to date, or 0 after expect_cutoff().
@@ -40,9 +41,9 @@ BEGIN
         epoch_guard.database_cutoff(config), pg_sequence_last_value('epoch_guard.arrival_cutoff'));
 END $$;
 
--- Returns the cutoff of one scope. Call it after cutoff(). If the scope has been written only through
--- overrides, those rows were also written without a holder's fence. So the time of the first override
--- counts as a cutoff too, unless a reseed has followed it.
+-- Returns the cutoff of one scope. Call it after cutoff(). If the scope has been written only
+-- through overrides, its rows exist without a holder's fence, just as after a restore. So the time
+-- of the first override counts as a cutoff too, unless a reseed has followed it.
 CREATE FUNCTION epoch_guard.scope_cutoff(scope text, config epoch_guard.config) RETURNS bigint
 LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
@@ -107,8 +108,8 @@ BEGIN
         CASE WHEN NOT trust_failover THEN pg_sequence_last_value('epoch_guard.recovery_cutoff') END);
 END $$;
 
--- Raises a cutoff to `ms`, or higher if that is needed to exceed all earlier cutoffs. So no earlier
--- proof counts, even if the clock went back.
+-- Raises a cutoff to `ms`, or to a higher value if that is needed to exceed all earlier cutoffs.
+-- This invalidates every earlier proof, even if the clock went back.
 CREATE FUNCTION epoch_guard.raise_cutoff(kind regclass, ms bigint) RETURNS bigint
 LANGUAGE sql AS $$
     SELECT setval(kind, greatest(ms, epoch_guard.last_cutoff() + 1, r.cutoff + 1, a.last_value + 1))

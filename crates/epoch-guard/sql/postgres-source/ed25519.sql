@@ -122,8 +122,8 @@ BEGIN
         epoch_guard.field_reduce(z, 159), epoch_guard.field_reduce(t, 159))::epoch_guard.point;
 END $$;
 
--- The encoding of -B, the negated base point. A comb stores multiples of the negated key, so the comb
--- of -B holds multiples of B.
+-- Returns the encoding of -B, the negated base point. A comb stores multiples of the negated key,
+-- so the comb of -B holds multiples of B.
 CREATE FUNCTION epoch_guard.negated_base() RETURNS bytea LANGUAGE sql IMMUTABLE AS $$
     SELECT decode('58' || repeat('66', 30) || 'e6', 'hex')
 $$;

@@ -24,7 +24,7 @@ CREATE TABLE epoch_guard.failure (
     -- When the intent was last used by a call.
     used_at timestamptz NOT NULL,
     is_reopened boolean NOT NULL,
-    -- The `check_request` of the last failed call on which the upstream may have acted.
+    -- The `check_request` of the last failed call that may have had an effect at the upstream.
     check_request text,
     PRIMARY KEY (scope, intent, payload_sha256)
 );

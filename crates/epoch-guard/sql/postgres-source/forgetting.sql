@@ -78,8 +78,8 @@ BEGIN
     END IF;
 END $$;
 
--- Refuses a rule whose age is shorter than the lifetime of intents, because forgetting a scope would
--- lose its intents.
+-- Refuses a rule that would forget scopes before their intents expire, because forgetting a scope
+-- would lose its intents.
 CREATE FUNCTION epoch_guard.require_rules_outlast_intents() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'intent_age',
@@ -153,9 +153,9 @@ BEGIN
         (SELECT incarnation FROM epoch_guard.floor ORDER BY 1 DESC LIMIT 1)), 0));
 END $$;
 
--- Returns the current time for rules: the earlier of the database's clock and the newest epoch's time.
--- So scopes in use are not forgotten if the database's clock jumps ahead. An epoch is milliseconds
--- times 1,024.
+-- Returns the time by which the forget rules measure a scope's age: the earlier of the database's
+-- clock and the newest epoch's time. So scopes in use are not forgotten if the database's clock
+-- jumps ahead. An epoch is milliseconds times 1,024.
 CREATE FUNCTION epoch_guard.agreed_now_ms() RETURNS bigint LANGUAGE sql AS $$
     SELECT least(epoch_guard.now_ms(), coalesce(pg_sequence_last_value('epoch_guard.newest_epoch') >> 10, 0))
 $$;
@@ -197,8 +197,8 @@ LANGUAGE plpgsql AS $$
 BEGIN
     WITH deleted AS (
         DELETE FROM epoch_guard.fence f WHERE f.scope = ANY (scopes)
-        -- A fence that an override made acts as a cutoff (see scope_cutoff), so the floor is raised to
-        -- the override's time.
+        -- A fence that was created by an override acts as a cutoff (see scope_cutoff), so raise the
+        -- floor to the time of that override.
         RETURNING f.scope,
             CASE f.origin WHEN 'override' THEN trusted ELSE f.incarnation END AS incarnation,
             CASE f.origin WHEN 'override' THEN (epoch_guard.to_ms(f.raised_at) + 1) << 10 ELSE f.epoch END AS epoch
@@ -218,7 +218,8 @@ BEGIN
         SELECT ctid FROM epoch_guard.proof WHERE scope = ANY (scopes) FOR UPDATE SKIP LOCKED));
 END $$;
 
--- Deletes the resolved calls of one batch that are older than the age in their scope's rule.
+-- Deletes the resolved calls of one batch, if they are older than the `after` of their scope's
+-- forget rule.
 CREATE FUNCTION epoch_guard.sweep_calls(page bigint) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     now_ms CONSTANT bigint := epoch_guard.agreed_now_ms();

@@ -1,4 +1,4 @@
--- Ties a guessed intent id to the request headers of its first call. This mirrors
+-- Binds each guessed intent id to the request headers of the first call that uses it. This mirrors
 -- src/sqlite/ledger/headers.rs.
 --
 -- Invariant: two calls with different headers never share an intent. An id belongs to the headers of
@@ -8,13 +8,15 @@ CREATE TABLE epoch_guard.guessed_headers (
     scope text COLLATE "C",
     intent text COLLATE "C",
     headers bytea NOT NULL,
-    -- The id (this one or a variant) under which the latest call was sent or replayed, and when.
+    -- The intent id under which the latest call was sent or replayed, and the time of that call.
+    -- The id is either this row's own or a variant of it.
     latest text COLLATE "C" NOT NULL,
     used_at timestamptz NOT NULL,
     PRIMARY KEY (scope, intent)
 );
 
--- Returns `call`, switched to its variant's id if its own id belongs to other headers.
+-- Returns `call`. If its intent id already belongs to a call with other headers, the result has the
+-- alternative id from the call's `variant` instead.
 CREATE FUNCTION epoch_guard.by_headers(scope text, call jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 BEGIN

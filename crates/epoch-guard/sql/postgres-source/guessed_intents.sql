@@ -1,9 +1,10 @@
 -- Decides whether a gateway's call is a retry, if its intent id was guessed from the payload alone.
 --
--- After the writes A and B, a second A must be sent, or its caller would get an outcome that no longer
--- holds. But a successor that runs the job again must get replays for all three writes. So the
--- occurrences of an intent are numbered, and a successor gets replays of its predecessor's occurrences
--- in order, until it writes something new.
+-- Suppose that a holder writes A, then B, then A again. The second A must be sent, because a replay
+-- would report an outcome that B has overwritten. But a successor that runs the job again must get
+-- replays for all three writes. So each use ("occurrence") of an intent is numbered. A successor's
+-- calls get the stored answers of its predecessor's occurrences, in order, until it writes
+-- something new.
 --
 -- The first occurrence has the intent's own id. Later occurrences have the id STEM#NUMBER, where the
 -- stem is a hash of the intent's id. Everything in this file runs under the lock of the scope's fence.
@@ -21,8 +22,9 @@ CREATE TABLE epoch_guard.call_order (
     earlier_writer bigint NOT NULL DEFAULT 0
 );
 
--- One row for each guessed intent. `epoch` is the last grant that has used the intent, and `first` and
--- `latest` are the range of occurrences that this grant got.
+-- One row for each guessed intent. `epoch` identifies the last grant that has used the intent.
+-- `first` and `latest` are the first and last occurrence numbers that were assigned to that grant's
+-- calls.
 CREATE TABLE epoch_guard.guess (
     scope text COLLATE "C",
     stem text COLLATE "C",

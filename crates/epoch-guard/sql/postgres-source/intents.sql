@@ -97,7 +97,7 @@ BEGIN
     END IF;
 END $$;
 
--- finish() for a text outcome, which is stored as UTF-8.
+-- This variant of finish() takes the outcome as text, and stores it as UTF-8.
 CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome text) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT epoch_guard.finish(scope, intent, convert_to(outcome, 'UTF8'))
