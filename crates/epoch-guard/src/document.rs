@@ -42,28 +42,29 @@ pub use self::retention::{
 /// The first format that has fence documents. A document whose field `older_intents` is empty is
 /// still stored in exactly this format.
 const FORMAT: u32 = 3;
-/// The format of a document with older intents. Programs of format 3 would drop those intents, so
-/// they must not be able to read it.
+/// The format of a document whose field `older_intents` is not empty. Programs that write format 3
+/// would drop those intents, so they must not be able to read such a document.
 const FORMAT_WITH_OLDER_INTENTS: u32 = 4;
 /// How many intents a document of format 3 has room for.
 pub const INTENTS_MAX: usize = 256;
 /// The most intents in one document. This allows one intent for each object of a scope that is
 /// full. Every write stores all of the intents again.
 const ALL_INTENTS_MAX: usize = 100_000;
-/// The number of the try from which a caller that needs to raise the fence first raises the notice,
-/// a second document that tells replaced writers to stop.
+/// From this try on, a caller that needs to raise the fence raises the notice first. The notice is
+/// a second document, which tells replaced writers to stop.
 pub const NOTICE_TRY: u64 = 3;
 
 /// The former name of [`NOTICE_TRY`].
 #[deprecated = "renamed to `NOTICE_TRY`"]
 pub const NOTICE_ATTEMPT: u64 = NOTICE_TRY;
-/// One in this many writes reads the notice, because reading it costs a request.
+/// A writer reads the notice only once in this many writes, because each read costs a request.
 const NOTICE_EVERY: u64 = 8;
 /// The most characters of a scope that its stored name shows.
 const LABEL_CHARS_MAX: usize = 48;
 
-/// A scope's name as one part of a ref, key or path: a label for people, and 128 bits of the scope's
-/// SHA-256. It has only `a-z`, `0-9` and `-`, so no file system folds two names into one.
+/// Returns a name for the scope that can be one part of a ref, key or path. The name consists of a
+/// readable label and 128 bits of the scope's SHA-256. It has only `a-z`, `0-9` and `-`, so no file
+/// system treats two different names as the same.
 #[must_use]
 pub fn stored_name(scope: &Scope) -> String {
     let label = label(scope.as_str());
@@ -90,7 +91,8 @@ pub(crate) fn is_stored_name(name: &str) -> bool {
     name.rsplit('-').next().is_some_and(|hash| hash.len() == 32)
 }
 
-/// A random pause after a failed try. Its bound doubles from 16 ms to a second.
+/// Returns a random pause to take after a failed try. The pause's upper bound doubles with each
+/// try, from 16 ms up to a second.
 #[must_use]
 pub fn backoff(try_number: u64) -> Duration {
     Duration::from_millis(fastrand::u64(..8 << try_number.min(7)))
@@ -205,7 +207,8 @@ pub enum Denied {
         /// The certificate's cluster.
         presented: ClusterId,
     },
-    /// The scope has no room for a new intent. Forgetting one early would let its retry write again.
+    /// The scope has no room for a new intent. No stored intent is dropped early to make room,
+    /// because a retry of that intent would then write again.
     #[error(
         "the scope has {ALL_INTENTS_MAX} intents, and none has expired; \
          nothing was written; use more scopes, write without an intent, or lower the intent age"
@@ -242,7 +245,7 @@ impl Denied {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Transition {
-    /// The document to store before answering. A refusal has one too if it raises the fence.
+    /// The document to store before answering. It is also set for a refusal that raises the fence.
     pub next: Option<FenceDocument>,
     /// Whether the content changes in the same atomic step.
     pub writes: bool,

@@ -64,7 +64,8 @@ pub struct Call {
     pub intent: Option<IntentId>,
     /// The digest of the request.
     pub payload: PayloadDigest,
-    /// The revision that the scope must have, which is its number of done calls.
+    /// The revision that the scope must have. A scope's revision is the number of its calls that
+    /// are done.
     pub expected_revision: Option<u64>,
     /// A proof of possession, which no other call may use.
     pub proof: Option<UsedProof>,
@@ -79,24 +80,24 @@ pub struct Call {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Matching {
-    /// The digest of where the call goes, and on whose behalf. An intent that was stored with
-    /// another addressee is not replayed. An intent that was stored without an addressee is
-    /// replayed.
+    /// The digest of the call's addressee: where the call goes, and on whose behalf. If an intent
+    /// was stored with a different addressee, it is not replayed. If it was stored without an
+    /// addressee, it is replayed.
     pub addressee: Option<PayloadDigest>,
     /// Whether the intent id was derived from the payload alone. If so, an equal call counts as a
     /// retry only if no other write came in between. Otherwise it is a new *occurrence* of the
     /// intent.
     pub is_guessed: bool,
-    /// The caller's own id for a guessed intent. If a grant sends the same key again, the call is a
-    /// retry.
+    /// The caller's own key for a call whose intent id is guessed (derived from the payload). If
+    /// the same grant sends the same key again, the call is a retry.
     pub caller_key: Option<IntentId>,
     /// The digest of the request's headers, if the intent id was chosen without regard to them. The
     /// id belongs to the first headers that it is used with. A call with other headers gets an id
     /// of its own.
     pub headers: Option<PayloadDigest>,
-    /// Whether this call gets the stored answer of an equal call that has failed but may have had
-    /// an effect. If false, this call is admitted again. [`Matched::is_failure`] marks such a
-    /// replay.
+    /// Applies if an identical earlier call has failed, but may have had an effect. If true, this
+    /// call gets the stored answer of that call, and [`Matched::is_failure`] marks the replay. If
+    /// false, this call is admitted again.
     pub replays_failures: bool,
 }
 
@@ -104,9 +105,9 @@ pub struct Matching {
 pub(crate) const REQUEST_BYTES: usize = 16;
 
 impl Matching {
-    /// The digest that the ledger stores. It begins with the first bytes of `request`, which do not
-    /// depend on the addressee. So a call in doubt blocks the same request even if that is sent
-    /// again with a renewed token.
+    /// Computes the digest that the ledger stores. It begins with the first bytes of `request`,
+    /// which do not depend on the addressee. So a call in doubt blocks the same request even if
+    /// that is sent again with a renewed token.
     #[must_use]
     pub fn stored_digest(&self, request: PayloadDigest) -> PayloadDigest {
         let Some(addressee) = self.addressee else {
@@ -117,9 +118,10 @@ impl Matching {
         digest
     }
 
-    /// The stem: the common prefix for the ids of a guessed intent's occurrences. The first
-    /// occurrence is stored under the intent id itself, and later ones under `STEM#NUMBER`. They do
-    /// not use the whole id, because it may be too long to append a number to.
+    /// Returns the stem, which is the common prefix for the ids of a guessed intent's occurrences.
+    /// The first occurrence is stored under the intent id itself, and later occurrences under
+    /// `STEM#NUMBER`. The stem is not the whole id, because the id may be too long to append a
+    /// number to.
     pub(crate) fn stem(&self, call: &Call) -> Option<String> {
         let intent = call.intent.as_ref().filter(|_| self.is_guessed)?;
         Some(stem_of(intent.as_str()))
@@ -153,13 +155,15 @@ pub struct Matched {
     pub begun: Begun,
     /// The call's own intent id, or the id of its occurrence if the intent is guessed.
     pub intent: Option<IntentId>,
-    /// How often the intent has failed or was reopened. It does not change while a call of the
-    /// intent is open. An upstream that stores its answers by key needs a new key in each round.
+    /// The number of times that the intent has failed or was reopened. It does not change while a
+    /// call of the intent is open. If an upstream stores its answers by idempotency key, it needs a
+    /// new key in each round.
     pub round: u64,
     /// Whether the replayed answer comes from a failed call. If that call had another addressee,
     /// the replayed outcome is empty.
     pub is_failure: bool,
-    /// If the intent is refused as reused, the outcome of the call that has used it.
+    /// If the call is refused because its intent id was already used, this is the outcome of the
+    /// earlier call that used the id.
     pub first_outcome: Option<Vec<u8>>,
 }
 
@@ -175,7 +179,8 @@ impl From<Begun> for Matched {
     }
 }
 
-/// A request to send an open call again, to an upstream that acts only once for each key.
+/// A request to resend an open call. This is meant for an upstream that acts only once for each
+/// idempotency key.
 #[derive(Debug, Clone)]
 pub struct Resend {
     /// The open call.
@@ -217,7 +222,7 @@ pub enum Begun {
         /// The scope's revision.
         revision: u64,
     },
-    /// An open call is in the way. The fence is at the entry's epoch.
+    /// An open call blocks this request. The fence is nevertheless at the request's epoch.
     Blocked {
         /// The open call.
         call: Uuid,
@@ -244,7 +249,8 @@ pub enum Begun {
         reason: Reason,
         /// A message for people.
         message: String,
-        /// Whether a superseded call had taken effect before.
+        /// If the call is refused as superseded, this says whether its intent had already taken
+        /// effect.
         #[serde(default)]
         intent_recorded: bool,
     },
@@ -314,7 +320,8 @@ pub struct Reopen {
 pub enum Reopened {
     /// The intent's next call is admitted.
     Now,
-    /// Nothing has changed: the intent is not done, has not failed, and had no doubt.
+    /// Nothing has changed, because the intent is not done, has not failed, and never had a call in
+    /// doubt.
     NotFound,
     /// Nothing has changed: a call of the intent is open.
     StillOpen,
@@ -356,7 +363,7 @@ pub struct Resolution {
     pub note: String,
 }
 
-/// The result of finishing a call, if that has changed the ledger.
+/// The result of finishing a call. It is returned only if the ledger has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct Finished {
     /// The scope's revision.

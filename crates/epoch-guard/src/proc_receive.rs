@@ -1,5 +1,5 @@
-//! What `git receive-pack` and its `proc-receive` hook say to each other: see githooks(5). For
-//! `epochctl` and its fuzz target; not a stable interface.
+//! This module implements the protocol between `git receive-pack` and its `proc-receive` hook: see
+//! githooks(5). It exists for `epochctl` and its fuzz target, and is not a stable interface.
 
 use std::io::{self, Read, Write};
 
@@ -50,7 +50,7 @@ impl Push {
         })
     }
 
-    /// The rest of each push option that begins with `prefix`.
+    /// Returns the text after `prefix`, for each push option that begins with `prefix`.
     pub fn option<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
         self.options
             .iter()
@@ -95,7 +95,8 @@ fn update(line: &[u8]) -> Option<RefUpdate> {
     })
 }
 
-/// Packets up to the next flush packet. Each begins with its length in four hex digits.
+/// Reads packets up to the next flush packet. Each packet begins with its length in four hex
+/// digits.
 fn read_section(input: &mut impl Read) -> io::Result<Vec<Vec<u8>>> {
     let mut lines = Vec::new();
     loop {

@@ -92,7 +92,8 @@ statements! {
     // This update fires the triggers that do the sweeping.
     SWEEP = "UPDATE main.epoch_retention SET swept_at_ms = :now";
 
-    // The trigger `epoch_fence_is_above_floor` enforces this. Asking first gives a proper refusal.
+    // The trigger `epoch_fence_is_above_floor` enforces the floor. Running this query first lets
+    // the guard return a proper refusal instead of the trigger's error.
     IS_FORGOTTEN = "SELECT 1 FROM main.epoch_prefix WHERE substr(:scope, 1, length(prefix)) = prefix
         AND (:incarnation, :epoch) <= (floor_incarnation, floor_epoch)
         AND NOT EXISTS (SELECT 1 FROM main.epoch_fence WHERE scope = :scope)";

@@ -13,8 +13,8 @@
 -- gateway may omit the members `addressed`, `stem`, `caller_key`, `headers`, `variant` and
 -- `replays_failures`.
 
--- The open calls, and the calls that were in doubt and have been resolved. If a call's owner finishes
--- the call, its row is deleted.
+-- This table holds the open calls, and the calls that were in doubt and have been resolved. If a call's
+-- owner finishes the call, its row is deleted.
 CREATE TABLE epoch_guard.call (
     id uuid PRIMARY KEY,
     scope text COLLATE "C" NOT NULL,
@@ -49,8 +49,8 @@ CREATE VIEW epoch_guard.calls AS
         greatest(0, extract(epoch FROM now - doubt_at) * 1000)::bigint AS doubted_ms
     FROM epoch_guard.call c, clock_timestamp() now;
 
--- The proofs of possession that calls have used, so that none is used twice. The gateway verifies them.
--- They are unrelated to the table `proof`.
+-- This table records the proofs of possession that calls have used, so that no proof is used twice. The
+-- gateway verifies the proofs. They are unrelated to the table `proof`.
 CREATE TABLE epoch_guard.used_proof (
     until_ms bigint,
     hash bytea,

@@ -57,8 +57,9 @@ BEGIN
     END LOOP;
 END $$;
 
--- Whether this transaction may change rows without an admission, because it has called override() or
--- belongs to a subscription's worker. `scope` is NULL if the change is not about one scope.
+-- Returns whether this transaction may change rows without an admission, because it has called
+-- override() or belongs to a subscription's worker. `scope` is NULL if the change is not about one
+-- scope.
 CREATE FUNCTION epoch_guard.is_exempt(scope text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$

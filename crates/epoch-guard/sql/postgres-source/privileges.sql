@@ -49,7 +49,8 @@ BEGIN
             epoch_guard.intent_past TO %1$s', gateway);
 END $$;
 
--- Every object of the schema, with its name in GRANT's syntax and the privilege that its users need.
+-- Lists every object of the schema, with its name in GRANT's syntax and the privilege that its users
+-- need.
 CREATE VIEW epoch_guard.objects AS
     SELECT proname AS name, 'ROUTINE ' || oid::regprocedure AS target, 'EXECUTE' AS privilege,
         proowner AS owner, coalesce(proacl, acldefault('f', proowner)) AS acl
@@ -67,9 +68,10 @@ CREATE VIEW epoch_guard.writers AS
         WHERE o.name = 'admit' AND a.grantee NOT IN (0, o.owner)
             AND pg_has_role(pg_roles.oid, a.grantee, 'MEMBER'));
 
--- The privileges that set_privileges() revokes: those that let a role change the guard's tables, and
--- PUBLIC's default right to call functions. Other privileges that an administrator has granted stay.
--- They are harmless, because the functions meant for the owner alone run with their caller's rights.
+-- Lists the privileges that set_privileges() revokes: any privilege that lets a role change the guard's
+-- tables, and PUBLIC's default right to call functions. If an administrator has granted other
+-- privileges, they are not revoked. They are harmless, because the functions meant for the owner alone
+-- run with their caller's rights.
 CREATE VIEW epoch_guard.excess_privileges AS
     SELECT o.target, a.privilege_type AS privilege,
         CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee

@@ -194,9 +194,9 @@ BEGIN
         'have the table''s owner call protect() with a new template, or unprotect()');
 END $$;
 
--- The insert trigger of each protected table. The view shows the trigger's oid, which changes when a
--- dump is restored, and its xmin, which changes with DISABLE or ENABLE. The lookup uses pg_depend,
--- because pg_trigger has no index on the function. tgtype 5 means AFTER INSERT FOR EACH ROW.
+-- Lists the insert trigger of each protected table. The view shows the trigger's oid, which changes
+-- when a dump is restored, and its xmin, which changes with DISABLE or ENABLE. The lookup uses
+-- pg_depend, because pg_trigger has no index on the function. tgtype 5 means AFTER INSERT FOR EACH ROW.
 CREATE VIEW epoch_guard.insert_triggers AS
     SELECT t.tgrelid AS target, t.oid AS trigger, t.xmin AS written_by
     FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_trigger t ON t.oid = d.objid

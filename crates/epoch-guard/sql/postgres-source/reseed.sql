@@ -11,8 +11,8 @@ CREATE TABLE epoch_guard.reseeded (
     epoch bigint NOT NULL
 );
 
--- The last reseed's index in the cluster's log, and the cutoff at the time of that reseed. The grants
--- that the reseed listed need not answer a challenge until there is a later cutoff.
+-- This table holds the last reseed's index in the cluster's log, and the cutoff at the time of that
+-- reseed. The grants that the reseed listed need not answer a challenge until there is a later cutoff.
 CREATE TABLE epoch_guard.last_reseed (
     single boolean PRIMARY KEY DEFAULT true CHECK (single),
     log_index bigint,
@@ -58,7 +58,8 @@ BEGIN
     GROUP BY g.scope;
 END $$;
 
--- reseed() without `log_index`. It is refused while the cluster's clock is ahead of the database's.
+-- This overload of reseed() takes no `log_index`. It is refused while the cluster's clock is ahead of
+-- the database's.
 CREATE FUNCTION epoch_guard.reseed(incarnation uuid, epoch bigint, grants jsonb DEFAULT '[]')
 RETURNS void LANGUAGE sql AS $$
     SELECT epoch_guard.reseed(incarnation, epoch, grants, NULL)

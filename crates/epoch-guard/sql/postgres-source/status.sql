@@ -1,8 +1,8 @@
 -- The report of `epochctl guard status`. No admission depends on this file.
 --
 -- The problems are found in three layers: problems() calls problems_13(), which calls problems_12().
--- The numbers name the steps that added the functions. The outer two functions recognise some rows by
--- their text, so change such a text in both places.
+-- The numbers name the migration steps that added the functions. The outer two functions recognise some
+-- rows by their text, so change such a text in both places.
 
 -- Returns the JSON that `epochctl guard status` shows.
 CREATE FUNCTION epoch_guard.status() RETURNS jsonb

@@ -89,8 +89,8 @@ END $$;
 CREATE CONSTRAINT TRIGGER sweep_at_commit AFTER INSERT ON epoch_guard.sweep_request
     INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION epoch_guard.sweep_at_commit();
 
--- The swept tables, each with the shortest lifetime of its rows. Intents come first, because the other
--- tables' rows are deleted only after their intents.
+-- Lists the tables that are swept, each with the shortest lifetime of its rows. Intents come first,
+-- because the other tables' rows are deleted only after their intents.
 CREATE VIEW epoch_guard.swept_tables AS
     SELECT t.position, t.target, t.relation, epoch_guard.duration_ms(t.age) AS age_ms
     FROM epoch_guard.config, (SELECT min(after) AS after FROM epoch_guard.forget_rule) shortest, LATERAL (VALUES
@@ -176,7 +176,8 @@ BEGIN
     PERFORM setval('epoch_guard.next_sweep_ms', 0);
 END $$;
 
--- The pages in one batch. They hold a few hundred rows, which take milliseconds to delete.
+-- Returns the number of pages in one batch. That many pages hold a few hundred rows, which take
+-- milliseconds to delete.
 CREATE FUNCTION epoch_guard.batch_pages() RETURNS integer LANGUAGE sql IMMUTABLE AS $$
     SELECT 16
 $$;

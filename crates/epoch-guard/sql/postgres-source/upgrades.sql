@@ -1,6 +1,8 @@
--- Helpers for upgrades, and functions that only earlier steps or their open transactions call.
+-- This file has helpers for upgrades. It also has functions that are called only by earlier migration
+-- steps, or by transactions that are open during an upgrade.
 
--- Grants all existing writers the functions that a step has added for writers.
+-- Grants every existing writer the right to call the functions that a migration step has added for
+-- writers.
 CREATE PROCEDURE epoch_guard.allow_added(VARIADIC names name[])
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE

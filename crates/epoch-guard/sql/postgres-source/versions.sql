@@ -32,8 +32,8 @@ BEGIN
     RETURN true;
 END $$;
 
--- Inserts the rows of a new guard, which a schema-only dump leaves out. Each refill_N() inserts the
--- rows up to step N. scripts/guard-step adds each new step's row here.
+-- Inserts the initial rows of a new guard, which a schema-only dump leaves out. Each refill_N() inserts
+-- the rows of the migration steps up to N. scripts/guard-step adds each new step's row here.
 CREATE PROCEDURE epoch_guard.refill() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     CALL epoch_guard.refill_15();
@@ -62,7 +62,8 @@ BEGIN
     INSERT INTO epoch_guard.migration VALUES (13, false) ON CONFLICT DO NOTHING;
 END $$;
 
--- Inserts the rows up to step 12, if the guard has none. Steps 1 to 6 are marked as breaking.
+-- Inserts the initial rows of migration steps 1 to 12, if the guard has no rows. Steps 1 to 6 are
+-- marked as breaking.
 CREATE PROCEDURE epoch_guard.refill_12() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF NOT EXISTS (SELECT FROM epoch_guard.migration) THEN

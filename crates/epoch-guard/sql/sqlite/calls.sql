@@ -28,7 +28,8 @@ CREATE INDEX IF NOT EXISTS epoch_call_open ON epoch_call (scope) WHERE resolved 
 CREATE INDEX IF NOT EXISTS epoch_call_resolutions ON epoch_call (scope, resolved_at_ms)
 WHERE resolved IS NOT NULL;
 
--- The order of a scope's calls, for deciding whether a call with a guessed intent id is a retry.
+-- This table tracks the order of a scope's calls. The ledger uses it to decide whether a call is a
+-- retry, if the call's intent id is guessed (derived from the request).
 CREATE TABLE IF NOT EXISTS epoch_call_order (
     scope TEXT NOT NULL PRIMARY KEY,
     -- The stem (the part that all occurrences share) of the intent id of the last call that was

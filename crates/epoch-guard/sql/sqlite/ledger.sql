@@ -22,8 +22,8 @@ CREATE TABLE IF NOT EXISTS epoch_ledger_probe (
     filler BLOB NOT NULL
 ) STRICT;
 
--- The calls that failed, and the intents that were reopened. A row stays for the lifetime of
--- intents, and longer while its intent is done or has an open call.
+-- This table records the calls that failed, and the intents that were reopened. A row is kept for the
+-- lifetime of intents. It is kept longer while its intent is done or has an open call.
 CREATE TABLE IF NOT EXISTS epoch_failure (
     scope TEXT NOT NULL,
     -- The intent id, or '' for a call without an intent.

@@ -30,8 +30,8 @@ CREATE TABLE epoch_prefix (
 
 CREATE INDEX epoch_intent_by_age ON epoch_intent (recorded_at_ms);
 
--- The batch of expired intents that one sweep deletes. A write adds at most one intent, so a
--- backlog shrinks.
+-- Lists the batch of expired intents that one sweep deletes. A write adds at most one intent, which is
+-- fewer than a sweep can delete, so a backlog shrinks.
 --
 -- Each batch, here and in forgetting.sql, is a view with an INDEXED BY clause, and its rows are
 -- changed one by one. A statement with `WHERE ... IN` is avoided, because SQLite would scan the

@@ -1,6 +1,6 @@
--- The guard's tables. Their triggers keep any statement from lowering a fence, even one from a bug
--- in the guard. epoch_admission has a row only inside a guarded transaction, so no other connection
--- ever sees one.
+-- Creates the guard's tables. Their triggers keep any statement from lowering a fence, even a statement
+-- that a bug in the guard sends. epoch_admission has a row only inside a guarded transaction, so no
+-- other connection ever sees that row.
 
 CREATE TABLE epoch_meta (
     only INTEGER PRIMARY KEY CHECK (only = 1),

@@ -48,7 +48,8 @@ pub(super) fn at_every_step(suite: &mut SuiteRun<'_>) -> Result<String, Failure>
     Ok(format!("{crashes} crashes"))
 }
 
-/// Returns whether the request took effect, or `None` if it has no such step.
+/// Returns whether the request took effect, or `None` if the request ended before it reached the
+/// given step.
 fn crash(
     suite: &mut SuiteRun<'_>,
     kind: CrashedRequest,

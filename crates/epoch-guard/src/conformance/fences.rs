@@ -1,4 +1,4 @@
-//! Cases about certificates and fences, one request at a time.
+//! These cases test certificates and fences. They send one request at a time.
 
 use epoch_core::{Reason, Scope, epoch_time};
 
@@ -93,7 +93,8 @@ pub(super) fn another_scope(suite: &mut SuiteRun<'_>) -> Result<String, Failure>
     Ok(String::new())
 }
 
-/// The old holder writes until the new epoch has reached the resource, and never after.
+/// The old holder may write until the new epoch has reached the resource. After that, its writes
+/// must be refused.
 pub(super) fn both_arrival_orders(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     let (scope, old, new) = suite.old_and_new()?;
     suite.append(&old, "old", 1)?;
@@ -115,7 +116,8 @@ pub(super) fn both_arrival_orders(suite: &mut SuiteRun<'_>) -> Result<String, Fa
     Ok(String::new())
 }
 
-/// A barrier shuts out the old holder without a write, whether or not its certificate has a holder.
+/// A barrier must shut out the old holder without writing any data, whether or not the barrier's
+/// certificate names a holder.
 pub(super) fn barrier(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     let (scope, old, new) = suite.old_and_new()?;
     suite.append(&old, "old", 1)?;

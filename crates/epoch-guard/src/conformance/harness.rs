@@ -47,7 +47,7 @@ impl SuiteRun<'_> {
         ))
     }
 
-    /// The holders of the epochs 41 and 42 of a new scope.
+    /// Returns a new scope, and writers that hold its epochs 41 and 42.
     pub(super) fn old_and_new(&mut self) -> Result<(Scope, ScopeWriter, ScopeWriter), Failure> {
         let scope = self.scope()?;
         let old = self.writer(&scope, 41)?;
@@ -61,7 +61,7 @@ impl SuiteRun<'_> {
         self.resource.adopt(self.issuer.bundle())
     }
 
-    /// Sends a request without pauses, and again after each conflict.
+    /// Sends a request without pauses, and resends it after each conflict.
     pub(super) fn send(&self, request: &Request) -> Result<Answer, Failure> {
         let start = now();
         while start.elapsed() < WAIT_MAX {
@@ -93,7 +93,7 @@ impl SuiteRun<'_> {
         self.expect(&what, &by.append(payload), &admitted(payload, revision))
     }
 
-    /// A state whose fence is in the current incarnation.
+    /// Builds a `State` whose fence is in the current incarnation.
     pub(super) fn state(
         &self,
         epoch: u64,
@@ -162,7 +162,8 @@ impl ScopeWriter {
     }
 }
 
-/// The outcome of writing `payload`. It has a NUL and invalid UTF-8, because outcomes are bytes.
+/// Returns the outcome of writing `payload`. It includes a NUL and invalid UTF-8, because a guard
+/// must store outcomes as arbitrary bytes.
 fn outcome(payload: &str) -> Vec<u8> {
     [b"\0\xff", payload.as_bytes()].concat()
 }

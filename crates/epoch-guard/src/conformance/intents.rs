@@ -1,4 +1,4 @@
-//! Cases about intents and about what a refusal leaves behind, one request at a time.
+//! These cases test intents, and what a refusal leaves behind. They send one request at a time.
 
 use epoch_core::Reason;
 
@@ -7,7 +7,8 @@ use super::harness::{
 };
 use super::resource::{Answer, Change, Failure, KeptRefusal, Request};
 
-/// A retry gets the first answer and has no effect. Without an intent it is a new write.
+/// A retry with the same intent must get the first answer, and have no effect. A retry without an
+/// intent is a new write.
 pub(super) fn replay(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     const QUOTED: &str = "it's \"caf\u{e9}\" \\ $1 %s";
     let (scope, old, new) = suite.old_and_new()?;
@@ -57,7 +58,8 @@ pub(super) fn failed_write(suite: &mut SuiteRun<'_>) -> Result<String, Failure> 
     Ok(String::new())
 }
 
-/// A higher epoch shuts out the old holder even if its own write is a replay or is refused.
+/// A write with a higher epoch must shut out the old holder, even if that write is a replay or is
+/// refused.
 pub(super) fn raised_fence(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     type Make = fn(&ScopeWriter) -> Request;
     let requests: [(Make, Answer); 3] = [

@@ -77,8 +77,8 @@ impl SuiteIssuer {
         Ok(())
     }
 
-    /// A grant in the current incarnation. Its position and hash are the same for every epoch and
-    /// holder, so that a case can make two grants that differ in one part only.
+    /// Builds a grant in the current incarnation. Its position and hash are the same for every
+    /// epoch and holder, so that a case can make two grants that differ in one part only.
     pub(super) fn fence(&self, epoch: u64, holder: Option<&str>) -> Result<Fence, Failure> {
         let hash = GrantHash([7; 32]);
         let holder = holder.map(Holder::parse).transpose()?;

@@ -43,7 +43,7 @@ pub use self::vectors::VECTORS;
 /// How many interleavings a suite forces by default.
 pub const INTERLEAVINGS_DEFAULT: u64 = 1_000;
 
-/// A case's body. It returns what it counted, in words, or nothing.
+/// The function that runs a case. It returns a description of what it counted, which may be empty.
 type CaseFn = fn(&mut SuiteRun<'_>) -> Result<String, Failure>;
 
 const CASES: &[(&str, CaseFn)] = &[
@@ -101,7 +101,7 @@ impl Suite {
         self
     }
 
-    /// Runs only the cases of these names. An unknown name fails as a case.
+    /// Runs only the cases with these names. An unknown name is reported as a failed case.
     #[must_use]
     pub fn only(mut self, names: &[&str]) -> Self {
         self.names = names.iter().map(|&name| name.to_owned()).collect();

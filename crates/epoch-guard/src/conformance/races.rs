@@ -36,12 +36,14 @@ struct Race {
     first: usize,
 }
 
-/// Each of two holders is stopped at each of its steps while the other runs as far as it can.
+/// Pauses one holder at each of its steps in turn, and lets the other holder run as far as it can
+/// meanwhile. Both holders get each role.
 pub(super) fn takeover(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     overtake(suite, true)
 }
 
-/// Like [`takeover`], in a scope that has no fence yet and so no row to lock.
+/// Runs the same races as [`takeover`], but in a scope that has no fence yet, and therefore no row
+/// to lock.
 pub(super) fn first_write(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     overtake(suite, false)
 }
@@ -99,7 +101,8 @@ fn counted(traces: &[String]) -> String {
     format!("{all} races, {distinct} distinct, {blocked} with a wait or a conflict")
 }
 
-/// How many steps an admitted write has: one more than its pause points.
+/// Returns the number of steps in an admitted write, which is one more than the number of its pause
+/// points.
 fn steps(suite: &mut SuiteRun<'_>) -> Result<usize, Failure> {
     let (_, old, _) = suite.old_and_new()?;
     let pauses = Arc::new(AtomicUsize::new(0));
@@ -191,7 +194,8 @@ impl Race {
     }
 }
 
-/// Of many copies of one request, one takes effect and all others get its answer.
+/// When many copies of one request are sent, exactly one must take effect, and all the others must
+/// get the same answer.
 pub(super) fn one_intent(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     let (scope, _, new) = suite.old_and_new()?;
     // The barrier lets the guard verify the certificate once, instead of in every copy.

@@ -27,14 +27,15 @@ pub trait Resource: Sync {
     /// after the data changes. The suite can force only the interleavings that these calls allow.
     fn send(&self, request: &Request, pause: Pause) -> Result<Answer, Failure>;
 
-    /// Sends the request, and crashes the sender at its pause point number `step`, from 0: kill its
-    /// process or cut its connection. One point must lie after the commit.
+    /// Sends the request, and crashes the sender at the pause point with the number `step`,
+    /// counting from 0. To crash the sender, kill its process or cut its connection. At least one
+    /// pause point must lie after the commit.
     ///
     /// Returns false if the request ended before it reached that point.
     fn crash(&self, request: &Request, step: usize) -> Result<bool, Failure>;
 
-    /// How many requests wait for another's lock right now. A resource that answers
-    /// [`Answer::Conflict`] instead of waiting returns 0.
+    /// Returns how many requests are waiting for another request's lock right now. A resource that
+    /// answers [`Answer::Conflict`] instead of waiting returns 0.
     fn waiting(&self) -> Result<usize, Failure>;
 
     /// Reads what is committed. It must not wait for a paused request.
@@ -126,7 +127,8 @@ pub enum Answer {
     Refused {
         /// The cause of the refusal.
         reason: Reason,
-        /// Whether a superseded write had taken effect before. False for all other reasons.
+        /// If the write is refused as superseded, this says whether its intent had already taken
+        /// effect. It is false for all other reasons.
         intent_recorded: bool,
     },
     /// The business write failed, as [`Change::AppendAndFail`] asks.

@@ -32,15 +32,16 @@ enum StepStatus {
     Ended(Answer),
 }
 
-/// Two requests, numbered 0 and 1, each on a thread of its own. Once the schedule is dropped, they
-/// run without pauses.
+/// Runs two requests, numbered 0 and 1, each on its own thread. Once the schedule is dropped, the
+/// requests run without pauses.
 pub(super) struct StepSchedule<'a> {
     resource: &'a dyn Resource,
     events: Receiver<(usize, StepEvent)>,
     permits: [Sender<()>; 2],
     statuses: [StepStatus; 2],
     conflict: bool,
-    /// The steps so far: `a` and `b` for the requests, and `!` after one that waited or conflicted.
+    /// The steps taken so far. `a` is a step of request 0, and `b` a step of request 1. A `!`
+    /// follows a step that waited for a lock or ended in a conflict.
     pub(super) trace: String,
 }
 
@@ -81,7 +82,8 @@ impl<'a> StepSchedule<'a> {
         }
     }
 
-    /// Lets one request take one step. Returns false if it has ended or needs the other to move.
+    /// Lets one request take one step. Returns false if that request has ended, or cannot continue
+    /// until the other request takes a step.
     pub(super) fn step(&mut self, index: usize) -> Result<bool, Failure> {
         if self.statuses[index] != StepStatus::Paused {
             return Ok(false);

@@ -11,7 +11,8 @@ use super::resource::{Answer, Failure, Request, State};
 /// The decision vectors: a table of text whose header explains its columns.
 pub const VECTORS: &str = include_str!("../../vectors/decisions.txt");
 
-/// The payload, and the intent id, of the one write that a fenced scope has seen.
+/// A scope that starts with a fence has already seen one write. This text is both the payload and
+/// the intent id of that write.
 const RECORDED: &str = "recorded";
 
 /// One line of the table, with the fences of its first two columns.
@@ -203,14 +204,14 @@ mod tests {
         }
     }
 
-    /// What `decide` answers, and what it raises the fence to.
+    /// Returns the answer of `decide`, and the value to which it raises the fence.
     fn decided(
         issuer: &SuiteIssuer,
         vector: &DecisionVector,
     ) -> Result<(Answer, Option<Fence>), Failure> {
         let scope = &Scope::parse("reports/note")?;
         let request = vector.request(issuer, scope)?;
-        // A plain key set does not check incarnations, which leaves that to `decide`.
+        // A plain key set does not check incarnations, so that check is left to `decide`.
         let keys = issuer.bundle().bundle().keys().iter();
         let keys = keys.map(|key| key.key.clone()).collect();
         let token = request.certificate.ok_or("no certificate")?;

@@ -62,8 +62,8 @@ pub(super) struct StoredIntent {
     revision: u64,
 }
 
-/// A displaced intent: the hash of its id, its payload's digest, its revision, and its date in
-/// seconds since 1970.
+/// An intent that was displaced from the list of latest intents. The fields are the hash of its id,
+/// its payload's digest, its revision, and its date in seconds since 1970.
 ///
 /// Every write stores all older intents again, so each is a JSON array of under 150 bytes, whatever
 /// its id.
@@ -187,8 +187,8 @@ impl FenceDocument {
         serde_json::to_vec(&self.older_intents).map_or(0, |json| json.len())
     }
 
-    /// The record of an intent that took effect, even if it has expired. The record has the write's
-    /// revision, but no stored outcome.
+    /// Returns the record of an intent that took effect, even if the intent has expired. The record
+    /// has the write's revision, but no stored outcome.
     #[must_use]
     pub fn recorded(&self, id: &IntentId) -> Option<IntentRecord> {
         self.recorded_since(id, 0)

@@ -1,4 +1,4 @@
-//! What a prune does with each scope. The store or repository carries it out.
+//! Decides what a prune does with each scope. The store or repository carries out the decision.
 //!
 //! Invariant: the floor is stored before any fence is removed, and a fence is removed only if it
 //! has not changed since it was judged. Clocks only select the scopes, so a wrong clock admits no
@@ -37,8 +37,8 @@ pub struct Prune {
 pub struct PruneCandidate<'a> {
     /// The scope's fence document.
     pub state: &'a FenceDocument,
-    /// The height that the floor must cover: that of the fence, and of any upload that would be
-    /// removed with it.
+    /// The height that the floor must reach before the scope is removed. It covers the fence, and
+    /// any upload that would be removed with the fence.
     pub height: FenceHeight,
     /// When the scope was last changed, in seconds since 1970.
     pub changed_s: u64,
@@ -97,7 +97,7 @@ pub enum PruneVerdict {
 pub struct Pruned {
     /// The scopes whose fences were removed.
     pub forgotten: Vec<Scope>,
-    /// How many of the other scopes lost expired intents.
+    /// The number of scopes that were kept, but had expired intents removed.
     pub trimmed: u64,
     /// How many fences stayed, by cause.
     pub kept: BTreeMap<KeptFor, u64>,
@@ -113,7 +113,8 @@ impl Pruned {
 }
 
 impl Prune {
-    /// Whether this can be the [stored name](super::stored_name) of a scope under the prefix.
+    /// Returns whether the given name can be the [stored name](super::stored_name) of a scope under
+    /// the prefix.
     #[must_use]
     pub fn may_cover(&self, stored_name: &str) -> bool {
         super::is_stored_name(stored_name) && stored_name.starts_with(&label(&self.prefix))
@@ -132,7 +133,8 @@ impl Prune {
         if self.held.contains_key(&state.scope) {
             return Some(PruneVerdict::Keep(KeptFor::Held, None));
         }
-        // The epoch's own time counts as a use, which keeps the floor below every new grant.
+        // The time encoded in the epoch counts as a use of the scope. This keeps the floor below
+        // every new grant.
         let used_s = found
             .changed_s
             .max(epoch_time::ms_of(found.height.epoch.get()) / 1_000);

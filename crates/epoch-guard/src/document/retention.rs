@@ -1,5 +1,5 @@
-//! What all scopes of a store or repository share: the lifetime of intents, and the floors that stand
-//! in for pruned fences.
+//! This module has the state that all scopes of a store or repository share: the lifetime of
+//! intents, and the floors. A floor takes the place of the fences that were pruned.
 //!
 //! Invariant: a scope's floor never falls, and is at least as high as each of the scope's fences
 //! that was pruned.
@@ -48,7 +48,8 @@ pub struct PrunedFloor {
     pub prefix: String,
     /// A scope's first write must be above this height.
     pub height: FenceHeight,
-    /// Scopes that the latest prune left alone because they were held, with the floor that they had.
+    /// The scopes that the latest prune skipped because they were held. Each keeps the floor that
+    /// it had before that prune.
     spared: BTreeMap<Scope, Option<FenceHeight>>,
 }
 
@@ -129,8 +130,8 @@ impl Retention {
         now_s.saturating_sub(self.intent_age().as_secs())
     }
 
-    /// Refuses a certificate below the floor. One exactly at the floor is refused too, because that
-    /// fence's holder and intents are forgotten.
+    /// Refuses a certificate that is below the floor. A certificate exactly at the floor is refused
+    /// too, because the holder and the intents of the pruned fence are no longer known.
     pub(super) fn check_floor(&self, certificate: &Certificate) -> Result<(), Denied> {
         let scope = certificate.scope();
         let binding = self.floors.iter().filter(|floor| {

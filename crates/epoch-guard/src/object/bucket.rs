@@ -27,7 +27,7 @@ const PART_BYTES_MIN: usize = 8 << 20;
 const PARTS_MAX: u64 = 10_000;
 /// How many parts are sent at once. Counting the part that is being filled, an upload holds 40 MiB.
 const PARTS_IN_FLIGHT: usize = 4;
-/// The time-out of a request without content, retries included.
+/// The time-out of a request that transfers no content. It includes the request's retries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Errors that a retry cannot fix, each with advice. They are matched by text, because the
 /// library's types for them are private.
@@ -121,7 +121,7 @@ impl Bucket {
         version
     }
 
-    /// Like [`Store::swap`], and hands `extensions` to the transport.
+    /// Works like [`Store::swap`], and also passes `extensions` to the transport.
     pub(super) async fn swap_with(
         &self,
         path: &str,

@@ -1,9 +1,10 @@
-//! The text of a failed request to a bucket. `object_store` puts the cause last, after the object's
-//! path, the URL and the answer's XML.
+//! Builds the error text for a failed request to a bucket. In the message of `object_store`, the
+//! cause comes last, after the object's path, the URL and the answer's XML.
 
 use object_store::RetryError;
 
-/// The most that is shown of an answer that is not an S3 error, such as a proxy's HTML page.
+/// If an answer is not an S3 error (for example, a proxy's HTML page), at most this many of its
+/// characters are shown.
 const BODY_CHARACTERS_MAX: usize = 200;
 
 type Cause = dyn std::error::Error + 'static;
@@ -12,8 +13,8 @@ fn causes(error: &Cause) -> impl Iterator<Item = &Cause> {
     std::iter::successors(Some(error), |&cause| cause.source())
 }
 
-/// The library's message, followed by the innermost cause if the message leaves it out, as it does
-/// with "connection refused".
+/// Returns the library's message. If that message omits the innermost cause, such as "connection
+/// refused", the cause is appended.
 pub(super) fn whole_text(error: &Cause) -> String {
     let text = error.to_string();
     match causes(error).last().map(ToString::to_string) {
@@ -22,7 +23,8 @@ pub(super) fn whole_text(error: &Cause) -> String {
     }
 }
 
-/// The cause first, and then the request. Returns `None` if the error is not that of an HTTP request.
+/// Describes the error, with the cause first and then the request. Returns `None` if the error does
+/// not come from an HTTP request.
 pub(super) fn summary(error: &Cause) -> Option<String> {
     let failed: &RetryError = causes(error).find_map(|cause| cause.downcast_ref())?;
     let cause = match failed.status() {

@@ -43,12 +43,13 @@ pub(super) const PARALLEL_REQUESTS: usize = 16;
 /// the pointer and replacing it, and would lose every race. In return, the grace period for readers
 /// of those contents can end up to this much earlier.
 const MARKERS_FRESH: Duration = Duration::from_secs(60);
-/// Room in a pointer for intents and the fence, so that a barrier or a delete always fits.
+/// The space in a pointer that is reserved for intents and the fence, so that a barrier or a delete
+/// always fits.
 const RESERVE_BYTES: u64 = 1 << 20;
 /// An upper bound for an object's entry in a pointer, not counting its key.
 const ENTRY_BYTES_MAX: usize = 320;
 
-/// A scope's pointer as it was read. It has no listing before the scope's first certificate.
+/// A scope's pointer as it was read. It has no listing if the scope has not seen a certificate yet.
 #[derive(Debug)]
 pub(super) struct ReadPointer {
     stored: Option<Versioned>,
@@ -66,8 +67,8 @@ impl ReadPointer {
                 .files
                 .is_empty()
         {
-            // Read the pointer again before calling it lost, because the scope's first write may
-            // have begun meanwhile.
+            // Read the pointer again before reporting it as lost, because the scope's first write
+            // may have begun meanwhile.
             let lost = || ObjectError::damaged(&path, "it is missing, but the scope has contents");
             stored = Some(store.read(&path).await?.ok_or_else(lost)?);
         }
@@ -118,8 +119,8 @@ impl ReadPointer {
         self.stored.as_ref().map(|stored| &stored.bytes)
     }
 
-    /// Refuses a write whose keys do not fit, or for which the pointer has no room, before it uploads
-    /// anything.
+    /// Refuses a write if its keys conflict with the stored keys, or if the pointer has no room for
+    /// it. This check runs before anything is uploaded.
     pub(super) fn check_put(
         &self,
         state: &FenceDocument,
@@ -172,7 +173,8 @@ impl ReadPointer {
             .clone()
             .map(|listing| (listing.write_ids(), listing.objects));
         let (mut writes, mut objects) = kept.unwrap_or_default();
-        // A first barrier gets an id too: after a prune, an identical pointer must not reappear.
+        // A scope's first barrier gets a write id too, so that an identical pointer cannot reappear
+        // after a prune.
         writes.extend(id.or_else(|| self.listing.is_none().then(Uuid::new_v4)));
         writes.drain(..writes.len().saturating_sub(WRITES_KEPT));
         let revision = state.revision;
@@ -236,8 +238,8 @@ pub(super) enum Edit<'a> {
     /// Stores objects. The strings are the prefixes of the folders that the write stores.
     Put(&'a Objects, &'a [String], &'a Progress),
     Delete(Deletion<'a>),
-    /// No change: the edit of a barrier, or of a put that was not uploaded because it could not be
-    /// admitted.
+    /// Changes no object. This is used for a barrier, and for a put whose contents were not
+    /// uploaded because the put could not be admitted.
     Nothing,
 }
 

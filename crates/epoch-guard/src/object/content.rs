@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::error::{ObjectError, ObjectResult};
 use super::progress::Progress;
 
-/// The size of a chunk. Hashing one holds up other tasks for about a millisecond.
+/// The size of a chunk. Hashing a chunk of this size blocks other tasks for about a millisecond.
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
 /// How many chunks a reader's thread reads ahead.
 const CHUNKS_AHEAD: usize = 4;
@@ -46,12 +46,14 @@ impl Content {
         Self::new(stream::iter([Ok(bytes.into())]))
     }
 
-    /// Chunks of any size. After an error nothing is stored.
+    /// Reads the content from a stream of chunks of any size. If the stream yields an error,
+    /// nothing is stored.
     pub fn from_stream(chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Self {
         Self::new(chunks.map_err(ObjectError::Content))
     }
 
-    /// A file or pipe, from its current position to its end. A thread reads it.
+    /// Reads the content from a file or pipe, from its current position to its end. A separate
+    /// thread does the reading.
     #[must_use]
     pub fn from_file(file: File) -> Self {
         let size_hint = file.metadata().map_or(0, |metadata| metadata.len());

@@ -36,7 +36,8 @@ impl Download {
         }))
     }
 
-    /// The next chunk. It returns `None` only after the whole content has matched its digest.
+    /// Returns the next chunk. Returns `None` at the end, but only after the whole content has
+    /// matched its digest.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ObjectError> {
         let chunk = self.content.next().await?;
         if chunk.is_none() && self.content.measured() != (self.object.size, self.object.sha256) {

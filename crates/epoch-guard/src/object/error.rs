@@ -10,8 +10,8 @@ use crate::document::Denied;
 
 pub(super) type ObjectResult<T> = Result<T, ObjectError>;
 
-/// The advice that ends the message of an [`ObjectError::Store`] exactly when the caller lacks a
-/// permission. This case has no variant of its own, because callers that match on `Store` would
+/// The message of an [`ObjectError::Store`] ends with this advice if, and only if, the caller lacks
+/// a permission. That case has no variant of its own, because callers that match on `Store` would
 /// miss such a variant.
 pub(super) const ALLOW_IN_BUCKET: &str =
     "allow s3:GetObject, s3:PutObject and s3:ListBucket, and for a sweep s3:DeleteObject";
@@ -21,7 +21,8 @@ pub(super) const ALLOW_IN_FOLDER: &str = "check its permissions and how it is mo
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ObjectError {
-    /// The guard refused. The objects are unchanged, but a higher certificate has raised the fence.
+    /// The guard refused the operation. The objects are unchanged. If the certificate was above the
+    /// fence, the fence was raised anyway.
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The URL, an option, a key or a file of a batch is not valid.
@@ -109,7 +110,8 @@ pub enum ObjectError {
 }
 
 impl ObjectError {
-    /// The stable reason. A failure of the store or of the content has none.
+    /// Returns the stable reason for this error. A failure of the store, or a failure to read the
+    /// content, has no reason.
     #[must_use]
     pub fn reason(&self) -> Option<Reason> {
         match self {

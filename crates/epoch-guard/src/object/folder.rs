@@ -20,11 +20,12 @@ use super::store::{Children, ListedFile, Store, Versioned};
 const LOCK: &str = "lock";
 /// The prefix of the file name of a pointer that is about to be renamed into place.
 const DRAFT: &str = "draft-";
-/// How often a writer polls the lock before it replaces it. No flush happens under the lock, so a
-/// writer that holds it for all these polls (2 s) must be paused.
+/// How many times a writer polls the lock before it replaces the lock file. No flush happens under
+/// the lock, so a writer that holds the lock during all these polls (2 s) must be paused.
 const LOCK_POLLS: u32 = 1_000;
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// An upload flushes in the background after this many chunks, so the disk works while it hashes.
+/// An upload starts a background flush after this many chunks, so that the disk works while the
+/// upload computes hashes.
 const FLUSH_CHUNKS: u64 = 32;
 const FILE_MODES: u32 = 0o666;
 const FOLDER_MODES: u32 = 0o2777;
@@ -223,8 +224,8 @@ fn locked(root: &Path, path: &Path, step: impl FnOnce() -> io::Result<bool>) -> 
 /// the draft is gone.
 ///
 /// A writer can be paused between its comparison and its rename, and then lose the lock. So each
-/// writer deletes all other drafts before it compares. The paused one has then either renamed
-/// already, which the comparison sees, or has nothing left to rename.
+/// writer deletes all other drafts before it compares. By then, the paused writer has either
+/// renamed its draft, which the comparison detects, or has no draft left to rename.
 fn if_unchanged(
     draft: &Path,
     path: &Path,
@@ -313,9 +314,9 @@ fn create_with_folders(root: &Path, path: &Path) -> io::Result<File> {
     inherit(root, File::create_new(path)?, FILE_MODES)
 }
 
-/// Gives a new file the root's owners and mode, as far as this user may, so that one writer's umask
-/// or `sudo` cannot shut out the next. Nothing is copied from a root with the sticky bit, such as
-/// `/tmp`.
+/// Gives a new file the owners and mode of the root folder, as far as this user is permitted to.
+/// That way, one writer's umask or `sudo` cannot shut out the next writer. Nothing is copied from a
+/// root folder that has the sticky bit, such as `/tmp`.
 fn inherit(root: &Path, file: File, modes: u32) -> io::Result<File> {
     let model = fs::metadata(root)?;
     if model.mode() & STICKY == 0 {
@@ -333,7 +334,8 @@ fn inherit(root: &Path, file: File, modes: u32) -> io::Result<File> {
     Ok(file)
 }
 
-/// Flushes every folder on the way, because the writer that created one may not have done so yet.
+/// Flushes every folder between the root and `path`, because the writer that created such a folder
+/// may not have flushed it yet.
 fn sync_parents(root: &Path, path: &Path) -> io::Result<()> {
     path.ancestors()
         .take_while(|folder| *folder != root)

@@ -28,16 +28,16 @@ use super::tree::{Deletion, folder_prefix};
 use super::upload::{Upload, data_paths};
 use crate::document::{Accepted, Action, IntentLifetime, Prune, Pruned, Retention, stored_name};
 
-/// How long a passed probe stays valid. The server behind an endpoint can change under a running
-/// process.
+/// How long the result of a successful probe is trusted. The time is limited, because the server
+/// behind an endpoint can change while this process runs.
 const PROBE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Guards any number of scopes below one prefix or folder. It probes the store before a write,
 /// unless it has done so in the last ten minutes.
 ///
 /// Every method can fail with [`ObjectError::Store`], [`ObjectError::Unavailable`] or
-/// [`ObjectError::Damaged`]. Those that take a certificate can also be [denied](ObjectError::Denied),
-/// or end [unknown](ObjectError::Unknown).
+/// [`ObjectError::Damaged`]. A method that takes a certificate can also be
+/// [denied](ObjectError::Denied), or end with an [unknown outcome](ObjectError::Unknown).
 #[derive(Debug)]
 pub struct ObjectGuard {
     location: Location,
@@ -96,9 +96,10 @@ impl ObjectGuard {
 
     /// Guards a prefix in any store that has conditional writes.
     ///
-    /// For S3, prefer [`open`](Self::open). With this constructor, only `store` itself retries, and
-    /// the probe cannot stall a request: it starts its racing writes together, which can miss an
-    /// early check.
+    /// For S3, prefer [`open`](Self::open). With this constructor, requests are retried only if
+    /// `store` retries them, and the probe cannot stall a request. The probe then starts its two
+    /// racing writes together, so it may not detect a store that checks a write's condition too
+    /// early.
     #[must_use]
     pub fn new(store: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         let name = format!("{store}/{prefix}");
@@ -120,7 +121,8 @@ impl ObjectGuard {
         }
     }
 
-    /// Stores an object, or replaces it. A replay, or a write that is refused already, uploads nothing.
+    /// Stores an object, or replaces it. Nothing is uploaded for a replay, or for a write that is
+    /// refused before the upload begins.
     ///
     /// Each write stores the scope's whole list of objects again. For many objects, use
     /// [`put_many`](Self::put_many).
@@ -196,8 +198,8 @@ impl ObjectGuard {
         })
     }
 
-    /// The barrier: raises the fence without a write. It accepts a holderless certificate too.
-    /// Returns whether the fence rose.
+    /// Performs a barrier, which raises the fence without a write. A certificate without a holder
+    /// is accepted too. Returns whether the fence rose.
     pub async fn advance(
         &self,
         scope: &Scope,
@@ -227,7 +229,8 @@ impl ObjectGuard {
         Ok(!accepted.replayed)
     }
 
-    /// The scope's fence, revision and objects. `None` before its first certificate.
+    /// Returns the scope's fence, revision and objects, or `None` if the scope has not seen a
+    /// certificate yet.
     pub async fn list(&self, scope: &Scope) -> Result<Option<Listing>, ObjectError> {
         Ok(ReadPointer::of(self.location.store(), &stored_name(scope))
             .await?
@@ -262,8 +265,8 @@ impl ObjectGuard {
         }
     }
 
-    /// Begins to read an object as a [`list`](Self::list) showed it, with one request. So all objects
-    /// that are read by one listing are of one revision.
+    /// Begins to read an object in the version that [`list`](Self::list) returned. This takes one
+    /// request. All objects that are read through the same listing belong to the same revision.
     ///
     /// If the object has been replaced and swept since, it fails with [`ObjectError::Unavailable`]. Then
     /// list again.
@@ -286,9 +289,10 @@ impl ObjectGuard {
         )))
     }
 
-    /// Saves each object `PREFIX/PATH` as the file `PATH` below `folder`, which it creates. An empty prefix
-    /// means all objects. They are of one revision, and other files stay. It calls `on_progress` after each
-    /// step, with the bytes that it has read in that step.
+    /// Saves each object `PREFIX/PATH` as the file `PATH` below `folder`, which it creates. An
+    /// empty prefix means all objects. All saved objects belong to the same revision, and the
+    /// folder's other files are left alone. It calls `on_progress` after each step, with the bytes
+    /// that it has read in that step.
     ///
     /// No file is replaced before all objects have arrived whole. It fails if [there is
     /// none](ObjectError::NothingBelow), if a key is no path below the folder ([`ObjectError::Invalid`]), or

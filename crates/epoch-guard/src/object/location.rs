@@ -20,13 +20,14 @@ use super::store::Store;
 use super::transport::S3Connector;
 
 /// How long the store may stay silent. The time includes sending a part, so an upload needs about 1
-/// Mbit/s. The library's own time-out covers a whole request, and would end every long download.
+/// Mbit/s. The library's own time-out is not used, because it covers a whole request, and would
+/// abort every long download.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 /// The time-out for connecting. It includes the DNS lookup, where each silent name server costs 5
 /// s.
 const CONNECT_WITHIN: Duration = Duration::from_secs(12);
-/// The longest pause between retries. With it, the library's ten retries end before a request's
-/// time-out, so their error is reported.
+/// The longest pause between retries. With this limit, the library's ten retries finish before the
+/// request times out, so the caller sees the real error instead of a time-out.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// How long the library retries a request. This is above [`SILENCE_MAX`], so that a part that timed
 /// out is sent again, and below the 15 minutes for which a signature is valid.
@@ -34,7 +35,8 @@ const RETRY_WINDOW: Duration = Duration::from_secs(540);
 /// Settings of AWS's tools that the library does not know.
 const OWN_SETTINGS: [&str; 2] = ["ca_bundle", "ec2_metadata_disabled"];
 
-/// Why a URL and the settings name no store. Callers get it as [`ObjectError::Invalid`].
+/// The reason why a URL and the settings do not identify a store. Callers get it as
+/// [`ObjectError::Invalid`].
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LocationError {
     #[error("the URL must be s3://BUCKET/PREFIX or file:///FOLDER")]

@@ -33,7 +33,8 @@ pub(super) const PROBE: &str = "probe";
 /// The largest listing, which has room for about 100,000 objects. Every write reads and stores the
 /// whole pointer.
 pub(super) const LISTING_BYTES_MAX: u64 = 32 << 20;
-/// The older intents have their own room, so that they never crowd out an object or a barrier.
+/// The largest pointer. It has extra room for the document's `older_intents`, so that they never
+/// take the space that an object or a barrier needs.
 pub(super) const POINTER_BYTES_MAX: u64 = LISTING_BYTES_MAX + (16 << 20);
 /// The longest key, which is the same as in S3.
 const KEY_BYTES_MAX: usize = 1_024;
@@ -45,8 +46,8 @@ const KEY_BYTES_MAX: usize = 1_024;
 pub struct Key(String);
 
 impl Key {
-    /// The key that a folder with this prefix gives its file: `PREFIX/PATH`, or `PATH` if the prefix is
-    /// empty. No part of it may be empty, `.` or `..`, so that it can be saved as a file again.
+    /// Builds the key for a file of a folder: `PREFIX/PATH`, or `PATH` if the prefix is empty. No
+    /// part of the key may be empty, `.` or `..`, so that the object can be saved as a file again.
     pub fn below(prefix: &str, path: &str) -> Result<Self, ObjectError> {
         let text = folder_prefix(prefix) + path;
         match is_relative_path(&text) {
@@ -157,7 +158,8 @@ pub(super) type Objects = BTreeMap<Key, StoredObject>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listing {
-    /// Fence and revision. One of them changes with each write, so no two pointers share an ETag.
+    /// The scope's fence and revision. Each write changes at least one of the two, so no two
+    /// pointers share an ETag.
     pub state: FenceDocument,
     /// Random ids of the latest writes, the newest last. A writer that got no answer from the store
     /// looks for its id here. The list begins with the [dates of intents](stamp), encoded as UUIDs.
@@ -192,10 +194,9 @@ impl Listing {
         listing
     }
 
-    /// Makes a pointer without a fence, for a scope that needs to hold contents before it has one.
-    /// Thanks to this, a scope with contents but no pointer has always lost its pointer. Each
-    /// placeholder is unique, so a write that expects to replace a placeholder cannot succeed after
-    /// a prune.
+    /// Makes a pointer without a fence, for a scope that must hold contents before it has a fence.
+    /// So if a scope has contents but no pointer, its pointer must have been lost. Each placeholder
+    /// is unique, so a write that expects to replace a placeholder cannot succeed after a prune.
     pub(super) fn placeholder(scope: &Scope, cluster: ClusterId) -> ObjectResult<Bytes> {
         let state = FenceDocument::placeholder(scope, cluster);
         Self::new(state, vec![Uuid::new_v4()], BTreeMap::new()).to_bytes()

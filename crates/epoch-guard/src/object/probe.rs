@@ -43,8 +43,8 @@ pub(super) async fn run(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
     Ok(())
 }
 
-/// Checks conditional deletes: one with an outdated ETag must leave the object, and one with the
-/// current ETag must remove it.
+/// Checks conditional deletes. A delete with an outdated ETag must leave the object in place, and a
+/// delete with the current ETag must remove it.
 pub(super) async fn removal(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
     let path = new_path(folder);
     bucket.swap(&path, None, "first".into()).await?;

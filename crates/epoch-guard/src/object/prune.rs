@@ -23,7 +23,7 @@ use crate::document::{
 /// How many scopes are held in memory at once. The floor is raised once per batch.
 const BATCH_SCOPES: usize = 1_000;
 
-/// A scope that is to be forgotten, as it was judged.
+/// A scope that the prune has decided to remove, in the state on which that decision was based.
 struct SpentScope {
     scope: Scope,
     pointer: Versioned,

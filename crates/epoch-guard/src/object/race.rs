@@ -27,8 +27,9 @@ const ROUNDS_MAX: u32 = 5;
 #[derive(Debug, Default)]
 pub(super) struct Racer {
     pub(super) stall: Option<Arc<Stall>>,
-    /// The status of the request's first try, or why that try failed. The error itself goes on to
-    /// the S3 library and cannot be cloned, so this is its message.
+    /// The status of the request's first try, or the reason why that try failed. Only the error's
+    /// message is kept here, because the error itself is passed on to the S3 library and cannot be
+    /// cloned.
     pub(super) first_answer: OnceLock<Result<StatusCode, String>>,
 }
 
@@ -44,7 +45,8 @@ pub(super) enum RaceOutcome {
     OneRefused,
     /// The store made the rival wait, or told a write to come back later.
     Queued,
-    /// A request failed, so the round proves nothing: even a faulty store refuses the retry.
+    /// A request failed, so the round proves nothing. The request's retry comes after the race, and
+    /// even a faulty store refuses it then.
     Disturbed(String),
 }
 
@@ -85,7 +87,7 @@ pub(super) async fn round(
     let write = |racer: &Arc<Racer>| {
         let mut extensions = Extensions::new();
         extensions.insert(Arc::clone(racer));
-        // Use random content, because equal bytes would keep their ETag.
+        // Use random content, because rewriting the same bytes would not change the object's ETag.
         let content = Uuid::new_v4().to_string();
         Box::pin(bucket.swap_with(path, old, content.into(), extensions))
     };

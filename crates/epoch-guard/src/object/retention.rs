@@ -8,11 +8,12 @@ use super::error::{ObjectError, ObjectResult};
 use super::store::{Store, Versioned};
 use crate::document::{self, Action, FenceDocument, Retention, backoff};
 
-/// The retention has a folder of its own, because replacing a file in a file-system store lists the
-/// file's whole folder.
+/// The retention is stored in a folder of its own. In a file-system store, replacing a file
+/// requires a listing of the file's whole folder.
 pub(super) const RETENTION_FOLDER: &str = "epoch-retention";
 const PATH: &str = "epoch-retention/retention.json";
-/// The most tries of an update. Few are needed, because only operators race here.
+/// The most tries of an update. A few tries are enough, because only operators' commands compete
+/// for this object.
 const TRIES_MAX: u64 = 10;
 
 #[derive(Serialize, Deserialize)]

@@ -216,7 +216,7 @@ impl Staging {
     }
 }
 
-/// Removes the drafts also if the call is cancelled.
+/// Removes the drafts when it is dropped, so that they are removed even if the call is cancelled.
 struct RemovedOnDrop(Arc<Staging>);
 
 impl Drop for RemovedOnDrop {

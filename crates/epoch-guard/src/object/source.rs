@@ -99,7 +99,7 @@ impl SourceFile {
         };
         let left = usize::try_from(self.size - offset).unwrap_or(usize::MAX);
         let expected = left.min(CHUNK_BYTES);
-        // The last read asks for one byte more, to see the end.
+        // The last read asks for one extra byte, to check that the file ends where expected.
         let asked = expected + usize::from(expected == left);
         let mut chunk = Vec::with_capacity(asked);
         (&file).take(asked as u64).read_to_end(&mut chunk)?;

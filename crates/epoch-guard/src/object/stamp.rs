@@ -13,7 +13,7 @@ pub(super) fn encode(revision: u64, date_s: u64) -> Uuid {
     Uuid::from_u64_pair(date_s << 16 | VERSION_8, VARIANT | revision)
 }
 
-/// The intent's revision and date. `None` for the id of a write.
+/// Decodes an intent's revision and date from `id`. Returns `None` if `id` is the id of a write.
 pub(super) fn decode(id: &Uuid) -> Option<(u64, u64)> {
     let (high, low) = id.as_u64_pair();
     (id.get_version_num() == 8).then_some((low & !VARIANT, high >> 16))

@@ -50,7 +50,8 @@ pub(super) trait Store: Debug + Send + Sync {
     /// Removes an object. A missing object is not an error.
     async fn remove(&self, path: &str) -> ObjectResult<()>;
 
-    /// Removes an object if it is still `old`. As with a swap, false does not prove that it stays.
+    /// Removes an object if it is still `old`. As with `swap`, a result of false does not prove
+    /// that nothing happened: the object may have been removed.
     async fn remove_if_unchanged(&self, path: &str, old: &Versioned) -> ObjectResult<bool>;
 
     /// Removes a scope's folder, unless it has a file.

@@ -14,10 +14,11 @@ use super::pointer::{DATA, DataName, PROBE, REPLACED};
 use super::store::{ListedFile, Store};
 use crate::document::{is_stored_name, stored_name};
 
-/// How long replaced contents stay by default, for readers that have begun.
+/// How long replaced contents are kept by default, so that downloads that have already begun can
+/// finish.
 pub const GRACE_DEFAULT: Duration = Duration::from_secs(15 * 60);
-/// The age at which a sweep removes a probe's objects. A writer that was paused for longer during
-/// its probe repeats the probe.
+/// The age at which a sweep removes a probe's objects. If a writer was paused for longer than this
+/// during its probe, it repeats the probe.
 const PROBE_AGE: Duration = Duration::from_secs(3_600);
 
 /// What a sweep did.

@@ -1,5 +1,5 @@
-//! HTTP below the S3 library. It adds the retries that AWS's SDKs make, stalls a probe's write, and
-//! makes a delete conditional.
+//! This is the HTTP layer below the S3 library. It adds the retries that AWS's SDKs make. It can
+//! also stall a probe's write, and make a delete conditional.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -78,7 +78,8 @@ impl HttpService for S3Transport {
         {
             request.headers_mut().insert(http::header::IF_MATCH, tag);
         }
-        // A retry comes after the race, so only the first try takes part.
+        // Only a request's first try takes part in the probe's race, because a retry is sent after
+        // the race is over.
         let racer = request.extensions().get::<Arc<Racer>>().cloned();
         let racer = racer.filter(|racer| racer.first_answer.get().is_none());
         let answer = match racer.as_ref().and_then(|racer| racer.stall.clone()) {

@@ -27,7 +27,8 @@ pub(super) fn is_draft(name: &str) -> bool {
     })
 }
 
-/// What the keys of a folder's files begin with: nothing, or a text that ends with a slash.
+/// Returns the prefix of the keys of a folder's files. The prefix is either empty or ends with a
+/// slash.
 pub(super) fn folder_prefix(given: &str) -> String {
     match given.is_empty() || given.ends_with('/') {
         true => given.to_owned(),
@@ -47,7 +48,8 @@ pub(super) fn keys_from<'a>(objects: &'a Objects, start: &'a str) -> impl Iterat
     following.take_while(move |key| key.as_str().starts_with(start))
 }
 
-/// Refuses a write that would make a path of one of its `folders` both a file and a folder.
+/// Refuses a write if, within one of its `folders`, the same path would be both a file and a
+/// folder.
 pub(super) fn check_folders<'a>(
     folders: &[String],
     keys: impl Iterator<Item = &'a Key>,
@@ -66,7 +68,8 @@ pub(super) fn check_folders<'a>(
     Ok(())
 }
 
-/// Why `key` would make one path both a file and a folder.
+/// If `key` would make the same path both a file and a folder, returns a description of that
+/// conflict.
 fn conflict(key: &str, written: &BTreeSet<&str>, stored: &Objects) -> Option<String> {
     for (end, _) in key.match_indices('/') {
         let folder = &key[..end];
@@ -93,7 +96,7 @@ fn conflict(key: &str, written: &BTreeSet<&str>, stored: &Objects) -> Option<Str
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Deletion<'a> {
     Keys(&'a [Key]),
-    /// Each name's object, and all objects below it.
+    /// Selects the object with each of these names, and all objects below each name.
     Folders(&'a [&'a str]),
 }
 
@@ -124,8 +127,8 @@ impl Deletion<'_> {
     }
 }
 
-/// For a name that matches no key, returns why it looks like a mistake rather than an object that
-/// is already gone.
+/// Examines a name that matches no key. If the name looks like a mistake, rather than an object
+/// that is already gone, this returns the reason.
 fn misnamed(name: &str, stored: &Objects) -> Option<String> {
     if let Some(below) = keys_from(stored, &folder_prefix(name)).next() {
         return Some(format!(

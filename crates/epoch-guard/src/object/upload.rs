@@ -19,7 +19,7 @@ use super::source::{Source, Sources};
 use super::store::Store;
 use super::sweep;
 
-/// An upload takes one of the [`PARALLEL_REQUESTS`] slots per this many bytes of its size.
+/// An upload takes one of the [`PARALLEL_REQUESTS`] slots for every `SLOT_BYTES` bytes of its size.
 const SLOT_BYTES: u64 = 4 << 20;
 /// The most slots that one upload takes, so that two large uploads run at once. In S3, each of them
 /// holds 40 MiB.
@@ -27,7 +27,8 @@ const UPLOAD_SLOTS_MAX: u32 = 8;
 
 #[derive(Debug)]
 pub(super) struct Upload<'a> {
-    /// The store to upload to. With `None`, the contents are only measured.
+    /// The store to upload to. If it is `None`, nothing is uploaded, and only the contents' lengths
+    /// and digests are computed.
     pub(super) store: Option<&'a dyn Store>,
     pub(super) write: &'a Write<'a>,
     pub(super) progress: &'a Arc<Progress>,

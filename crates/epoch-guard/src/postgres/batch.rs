@@ -11,8 +11,8 @@ use super::error::{GuardError, WriteError};
 use super::guard::PostgresGuard;
 use super::nesting::{DATABASE, LockedFences, TransactionIdentity, refuse_if_nested};
 
-/// The most barriers in one transaction. Each new fence takes a subtransaction, and more than 64 in
-/// one transaction slow every snapshot down.
+/// The most barriers in one transaction. Each new fence takes a subtransaction, and a transaction
+/// with more than 64 subtransactions slows down every snapshot on the server.
 const BARRIERS_PER_COMMIT: usize = 32;
 
 impl PostgresGuard {

@@ -79,7 +79,7 @@ impl SqlCall {
         self.single_row(self.run(connection).await?)
     }
 
-    /// The row of a function that always returns one.
+    /// Extracts the row from the result of a function that always returns exactly one row.
     pub(super) fn single_row<R>(&self, rows: Vec<R>) -> Result<R, GuardError> {
         rows.into_iter().next().ok_or_else(|| GuardError::Postgres {
             step: self.step,
@@ -105,8 +105,8 @@ pub(super) async fn end<T, E: From<GuardError>>(
         let committed = transaction.commit().await;
         committed.map_err(|error| GuardError::at("commit", error))?;
     } else {
-        // Ignore a failed rollback: it means that the connection is gone, which rolls back too. The
-        // first error is more useful.
+        // Ignore a failed rollback. It means that the connection is gone, and the server then rolls
+        // back by itself. The original error is more useful.
         drop(transaction.rollback().await);
     }
     result

@@ -23,7 +23,7 @@ pub trait Connection: Send + 'static {
     /// The driver's own transaction.
     type Transaction<'c>: Transaction<Error = Self::Error>;
 
-    /// Begins a transaction. If the future is dropped, none may stay open.
+    /// Begins a transaction. If the returned future is dropped, no transaction may be left open.
     fn begin(
         &mut self,
         isolation: Isolation,
@@ -62,7 +62,8 @@ pub trait Transaction: Send {
             if current.as_ref().is_ok_and(|ids| *ids == [id.to_string()]) {
                 return self.commit().await.map(|()| true);
             }
-            // If this fails, the connection is gone, which rolls back too.
+            // If the rollback fails, the connection is gone, and the server then rolls back by
+            // itself.
             drop(self.rollback().await);
             current.map(|_| false)
         }

@@ -87,7 +87,7 @@ pub enum GuardError {
 }
 
 impl GuardError {
-    /// The refusal or the conflict among the causes of `error`.
+    /// Searches the causes of `error` for a refusal or a conflict.
     pub(super) fn find(error: &(dyn Error + 'static)) -> Option<Self> {
         if let Some(refusal) = SqlRefusal::find(error) {
             return Some(Self::Refused {
@@ -170,8 +170,8 @@ impl GuardError {
 /// Why a guarded write did not take place.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError<E: Error + 'static> {
-    /// The guard's error. A refusal by a protected table and a conflict inside the business write
-    /// come here too.
+    /// An error of the guard. This variant is also used if a protected table refuses the business
+    /// write, or if that write has a conflict.
     #[error(transparent)]
     Guard(#[from] GuardError),
     /// The business write failed. Everything was rolled back, the fence included. To keep older

@@ -1,4 +1,5 @@
-//! Guarded writes: in a transaction of the guard's, or in the caller's own.
+//! This module runs guarded writes, either in a transaction that the guard begins or in the
+//! caller's own transaction.
 
 use std::error::Error;
 

@@ -1,4 +1,5 @@
-//! A PostgreSQL URL with several hosts, as one URL for each. `sqlx` reads only one host.
+//! Splits a PostgreSQL URL with several hosts into one URL for each host, because `sqlx` reads only
+//! one host.
 
 /// The most hosts in a URL, which is more than any cluster has.
 const HOSTS_MAX: usize = 32;

@@ -32,7 +32,7 @@ struct ReopenedRow {
     reopened: Reopened,
 }
 
-/// The argument `call` of the SQL function `begin_call`.
+/// Builds the argument `call` of the SQL function `begin_call`.
 fn call_json(call: &Call, matching: &Matching) -> String {
     let mut fields = json!({
         "id": call.id,
@@ -251,7 +251,7 @@ impl PostgresGuard {
         Ok(call.row::<ReopenedRow>(connection).await?.reopened)
     }
 
-    /// A scope's done and failed intents, the newest first.
+    /// Returns a scope's intents that are done or have failed, the newest first.
     pub async fn ended_intents(
         &self,
         connection: &mut impl Connection,
@@ -265,7 +265,7 @@ impl PostgresGuard {
         call.run(connection).await
     }
 
-    /// What has become of an intent's earlier calls.
+    /// Returns what has become of an intent's earlier calls.
     pub async fn intent_past(
         &self,
         connection: &mut impl Connection,
@@ -282,7 +282,8 @@ impl PostgresGuard {
             .await
     }
 
-    /// The calls in doubt, the oldest first. `all` adds those in flight and the resolved ones.
+    /// Returns the calls in doubt, the oldest first. If `all` is true, it also returns the calls in
+    /// flight and the resolved calls.
     pub async fn calls(
         &self,
         connection: &mut impl Connection,

@@ -21,8 +21,8 @@ pub(super) const DATABASE: &str =
     "concat(current_database(), ' ', extract(epoch FROM pg_postmaster_start_time())::numeric)";
 
 thread_local! {
-    /// The writes whose closures this thread is polling now. Between polls it is empty, so a
-    /// concurrent write on the same thread is not taken for a nested one.
+    /// The writes whose closures this thread is polling now. The list is empty between polls, so a
+    /// concurrent write on the same thread is not mistaken for a nested write.
     static ENCLOSING: RefCell<Vec<Arc<LockedFences>>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -133,7 +133,8 @@ fn payload(certificate: &str) -> Option<&str> {
     certificate.split('.').nth(1)
 }
 
-/// SQL for the epoch in a [`payload`]. It is not verified, and can only cause a refusal.
+/// Returns SQL that extracts the epoch from a [`payload`]. The epoch is not verified, so it is used
+/// only to refuse a call.
 fn epoch_in(parameter: &str) -> String {
     let base64 =
         format!("translate({parameter}, '-_', '+/') || repeat('=', -length({parameter}) & 3)");

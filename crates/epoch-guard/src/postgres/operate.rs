@@ -67,9 +67,9 @@ struct FlagRow {
 }
 
 impl PostgresGuard {
-    /// The barrier: raises the scope's fence to the certificate without a write. It waits for a
-    /// write in progress, and takes a holderless certificate too. The receipt's resource is the
-    /// database's name.
+    /// Performs a barrier, which raises the scope's fence to the certificate without a write. It
+    /// waits for any write in progress, and also accepts a certificate without a holder. The
+    /// receipt names the database as its resource.
     ///
     /// # Errors
     /// A refusal, which is recorded, or a failure of PostgreSQL.
@@ -142,8 +142,8 @@ impl PostgresGuard {
         Ok(call.row::<FlagRow>(connection).await?.flag)
     }
 
-    /// The scope's fence and revision; `None` before its first certificate. To base a change on a
-    /// revision, read it before the content.
+    /// Returns the scope's fence and revision, or `None` if the scope has not seen a certificate
+    /// yet. To base a change on a revision, read the revision before the content.
     ///
     /// # Errors
     /// The guard is not installed, or PostgreSQL fails.
@@ -158,7 +158,8 @@ impl PostgresGuard {
         Ok(call.run(connection).await?.pop())
     }
 
-    /// The latest refusals of one scope or of all, the newest first, at most `limit`.
+    /// Returns up to `limit` of the latest refusals, the newest first, either for one scope or for
+    /// all scopes.
     ///
     /// # Errors
     /// The guard is not installed, or PostgreSQL fails.

@@ -38,7 +38,8 @@ pub struct SqlRefusal {
     pub epoch: Option<Epoch>,
     /// The fence's epoch, which superseded the certificate.
     pub fence_epoch: Option<Epoch>,
-    /// Whether a superseded write had taken effect before.
+    /// If the write is refused as superseded, this says whether its intent had already taken
+    /// effect.
     #[serde(default)]
     pub intent_recorded: bool,
     /// The revision that the caller expected.
@@ -67,8 +68,8 @@ pub(crate) fn deserialize_reason<'de, D: Deserializer<'de>>(
 }
 
 impl SqlRefusal {
-    /// The refusal in a `sqlx::Error`, a `tokio_postgres::Error`, or an error that one of them
-    /// caused. `None` for every other error.
+    /// Extracts the refusal from a `sqlx::Error`, a `tokio_postgres::Error`, or an error that one
+    /// of them caused. Returns `None` for every other error.
     #[must_use]
     pub fn find(error: &(dyn Error + 'static)) -> Option<Self> {
         let error = ServerError::find(error).filter(|error| error.code.starts_with("ZE"))?;

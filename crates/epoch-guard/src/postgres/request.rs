@@ -19,8 +19,8 @@ pub struct Write<'a> {
 /// A write that is admitted now, or that took effect before.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Admitted {
-    /// What the business write returned. `None` from `admit` for a new write, and in the replay of
-    /// an intent whose transaction did not call `finish`.
+    /// What the business write returned. It is `None` when `admit` admits a new write. It is also
+    /// `None` in a replay, if the intent's original transaction did not call `finish`.
     pub outcome: Option<Vec<u8>>,
     /// The scope's revision after the write: the number of writes admitted in the scope.
     pub revision: u64,

@@ -13,7 +13,8 @@ const NAME_BYTES_MAX: usize = 63;
 
 /// The last step.
 pub const VERSION: i32 = 19;
-/// The step that writers need. They pass it to the SQL function `require_version`.
+/// The schema version (migration step) that writers need. They pass it to the SQL function
+/// `require_version`.
 pub(super) const WRITERS_VERSION: i32 = 6;
 
 /// A statement from the first migration step. It fills two columns by calling functions that

@@ -6,7 +6,8 @@ use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _};
 use super::driver::{Connection, Isolation, Transaction};
 use super::hosts::split_hosts;
 
-/// The options for each host of a URL. Also takes SQLAlchemy's `postgresql+driver://`.
+/// Returns the connection options for each host of a URL. SQLAlchemy's form `postgresql+driver://`
+/// is accepted too.
 ///
 /// # Errors
 /// What is wrong with the URL. No message repeats it: it may hold a password.

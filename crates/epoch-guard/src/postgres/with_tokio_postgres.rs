@@ -56,7 +56,7 @@ impl Transaction for tokio_postgres::Transaction<'_> {
             std::mem::forget(self);
             return Ok(true);
         };
-        // If this fails, the connection is gone, which rolls back too.
+        // If the rollback fails, the connection is gone, and the server then rolls back by itself.
         drop(self.rollback().await);
         match error.as_db_error() {
             Some(cause) if cause.message().contains(ENDED) => Ok(false),

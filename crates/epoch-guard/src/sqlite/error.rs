@@ -8,7 +8,8 @@ use rusqlite::ErrorCode;
 /// Why a guard operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum GuardError {
-    /// The guard refused. The content is unchanged, but a higher certificate has raised the fence.
+    /// The guard refused the operation. The content is unchanged. If the certificate was above the
+    /// fence, the fence was raised anyway.
     #[error("refused ({}): {refusal}", refusal.reason())]
     Refused {
         /// The cause of the refusal.
@@ -44,7 +45,8 @@ pub enum GuardError {
     )]
     InTransaction,
     /// The business write ended the guard's transaction with `COMMIT` or `ROLLBACK`, or hid an
-    /// error that rolled it back. It may have taken effect, and its intent is not recorded.
+    /// error that rolled the transaction back. The write may have taken effect, but its intent is
+    /// not recorded.
     #[error(
         "the business write ended the guard's transaction; leave BEGIN, COMMIT and ROLLBACK to the guard, return errors that roll back, and check what it wrote"
     )]

@@ -91,7 +91,8 @@ impl SqliteGuard {
         })
     }
 
-    /// Verifies the certificate, runs `operation` with it, and records a refusal by either.
+    /// Verifies the certificate, and runs `operation` with it. If the verification or `operation`
+    /// results in a refusal, this records the refusal.
     ///
     /// `operation` returns a refusal as `Ok(Err(_))`, after it has ended its transaction.
     fn verify_and_run<T, E: From<GuardError>>(
@@ -197,7 +198,7 @@ impl SqliteGuard {
             }),
             Verdict::Refuse(refusal) => Err(refusal),
         };
-        // A replay or a refusal commits too if it raised the fence.
+        // Commit even for a replay or a refusal, if the request has raised the fence.
         if changed {
             retention::sweep(&transaction, write.now_ms)?;
             schema::commit(transaction)?;
@@ -221,9 +222,9 @@ impl SqliteGuard {
         Ok(outcome)
     }
 
-    /// The barrier: raises the scope's fence to the certificate without a write, which shuts out
-    /// older holders. It accepts a holderless certificate too. The receipt's resource is the
-    /// database's path.
+    /// Performs a barrier, which raises the scope's fence to the certificate without a write, and
+    /// so shuts out older holders. A certificate without a holder is accepted too. The receipt
+    /// names the database's path as its resource.
     ///
     /// # Errors
     /// A refusal, which is recorded, a locked database, or a failure of SQLite.
@@ -266,7 +267,8 @@ impl SqliteGuard {
         })
     }
 
-    /// The scope's fence. `None` before its first certificate, and once it is forgotten.
+    /// Returns the scope's fence. Returns `None` if the scope has not seen a certificate yet, or
+    /// has been forgotten.
     ///
     /// # Errors
     /// The tables are not installed or damaged, the database is locked, or SQLite fails.
@@ -285,7 +287,7 @@ impl SqliteGuard {
         Ok(fence::read(connection, scope)?.map_or(0, |row| row.revision))
     }
 
-    /// The latest refusals, the newest first, at most `limit`.
+    /// Returns up to `limit` of the latest refusals, the newest first.
     ///
     /// # Errors
     /// The tables are not installed, the database is locked, or SQLite fails.

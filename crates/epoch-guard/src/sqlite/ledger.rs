@@ -157,7 +157,7 @@ fn corrupt(detail: impl std::fmt::Display) -> GuardError {
 }
 
 impl LedgerBatch<'_> {
-    /// Makes the batch durable. One without changes costs no flush.
+    /// Makes the batch durable. A batch without changes needs no flush.
     pub fn commit(self) -> Result<(), GuardError> {
         if self.transaction.total_changes() != self.changes_before {
             for _ in 0..=self.entries / ENTRIES_PER_SWEEP {
@@ -179,7 +179,8 @@ impl LedgerBatch<'_> {
         execute(&self.transaction, "probe the ledger", sql, [bytes]).map(drop)
     }
 
-    /// The calls in doubt, the oldest first. `all` adds those in flight and the resolved ones.
+    /// Returns the calls in doubt, the oldest first. If `all` is true, it also returns the calls in
+    /// flight and the resolved calls.
     pub fn calls(&self, all: bool) -> Result<Vec<CallRecord>, GuardError> {
         let in_doubt = "(cause IS NOT NULL OR doubt_at_ms <= ?1)";
         let filter = format!("INDEXED BY epoch_call_open WHERE resolved IS NULL AND {in_doubt}");

@@ -44,7 +44,8 @@ pub(super) fn open(connection: &Connection, scope: &str) -> Result<(), GuardErro
     execute(connection, step, sql::OPEN_TABLES, [scope]).map(drop)
 }
 
-/// Protects the tables again. It must run before the commit. Returns whether they were open.
+/// Protects the tables again. This must run before the commit. Returns whether the tables were
+/// writable until now.
 pub(super) fn close(connection: &Connection) -> Result<bool, GuardError> {
     let step = "close the protected tables";
     execute(connection, step, sql::CLOSE_TABLES, []).map(|deleted| deleted > 0)

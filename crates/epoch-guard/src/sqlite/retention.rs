@@ -58,7 +58,8 @@ pub enum RetentionError {
     /// The prefix has never had a rule.
     #[error("there is no rule for {0:?}; give the prefix exactly as it was set")]
     NoRule(String),
-    /// The rule of this shorter prefix would take the scopes over, and might forget them at once.
+    /// A rule for this shorter prefix would then apply to the scopes, and might forget them at
+    /// once.
     #[error(
         "the rule for {0:?} would go on to forget these scopes; turn that rule off first, or give this one another age"
     )]
@@ -69,8 +70,8 @@ pub enum RetentionError {
 }
 
 impl SqliteGuard {
-    /// Sets how long intents are replayed, for all writers of the file and for the intents that it
-    /// has. After that time, the same intent id runs again.
+    /// Sets how long intents are replayed. The setting applies to all writers of the file, and also
+    /// to the intents that are already stored. After that time, the same intent id runs again.
     ///
     /// # Errors
     /// The age is not from 1 second to 100 years, or above that of a [rule](Self::forget).
@@ -196,13 +197,14 @@ pub(super) fn demand_intent_age(connection: &Connection, age_ms: u64) -> Result<
     execute(connection, CHANGE_STEP, sql::DEMAND_INTENT_AGE, [age_ms]).map(drop)
 }
 
-/// The refusal of a certificate that is at or below a floor, in a scope without a fence.
+/// Returns a refusal if the scope has no fence and the certificate is at or below a floor.
 pub(super) fn floor_refusal(
     connection: &Connection,
     scope: &Scope,
     certificate: &Certificate,
 ) -> Result<Option<Refusal>, GuardError> {
-    // Leave a certificate for another scope to the decision, which has a clearer refusal for it.
+    // If the certificate is for another scope, do not refuse it here. The fencing decision gives a
+    // clearer refusal for that case.
     if certificate.scope() != scope {
         return Ok(None);
     }

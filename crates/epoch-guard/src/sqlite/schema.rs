@@ -24,12 +24,13 @@ pub(super) fn begin_checked(connection: &Connection) -> Result<Transaction<'_>, 
     if !add(&transaction, sql::HAS_RETENTION, sql::RETENTION)? {
         return Ok(transaction);
     }
-    // Commit the new tables now. Otherwise each replay would build their index and roll it back.
+    // Commit the new tables now. Otherwise each replay would build the tables' index, and then roll
+    // that work back.
     commit(transaction)?;
     begin_checked(connection)
 }
 
-/// Whether `query` finds its part of the schema.
+/// Returns whether the part of the schema that `query` looks for exists.
 pub(super) fn has(connection: &Connection, query: &str) -> Result<bool, GuardError> {
     Ok(
         query_row(connection, "look for the guard tables", query, [], |_| {
@@ -39,7 +40,8 @@ pub(super) fn has(connection: &Connection, query: &str) -> Result<bool, GuardErr
     )
 }
 
-/// Runs `script` unless `query` finds what it creates. Returns whether it ran.
+/// Runs `script`, unless `query` shows that the script's objects already exist. Returns whether the
+/// script ran.
 pub(super) fn add(
     transaction: &Transaction<'_>,
     query: &str,

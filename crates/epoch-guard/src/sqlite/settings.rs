@@ -18,8 +18,8 @@ pub struct SqliteSettings {
     /// shortens the file's lifetime. A shorter value applies only to the scopes that this guard
     /// writes, and only while the file has the default lifetime.
     pub intent_age_ms_max: u64,
-    /// Most intents kept per scope, at least 1. Beyond it, the oldest are deleted even within their
-    /// lifetime, and their retries run again.
+    /// The most intents that are kept per scope, at least 1. Beyond this limit, the oldest intents
+    /// are deleted even within their lifetime, and a retry of such an intent runs again.
     pub intents_per_scope_max: u64,
     /// Longest outcome a write may return, in bytes: it is stored for replays.
     pub outcome_bytes_max: usize,

@@ -39,7 +39,7 @@ const OTHER_ADDRESSEE: &str = "this request was made before under this intent id
 struct Found<'a> {
     fence: Option<&'a Fence>,
     revision: u64,
-    /// Whether the entry has raised the fence since.
+    /// Whether this request has raised the fence since it arrived.
     raised: bool,
 }
 
@@ -178,7 +178,7 @@ impl LedgerBatch<'_> {
         }
     }
 
-    /// Decides on a call whose intent is not done.
+    /// Decides on a call whose intent has not taken effect yet.
     fn decide_unused(
         &self,
         entry: &Entry,
@@ -270,8 +270,9 @@ impl LedgerBatch<'_> {
         execute(&self.transaction, "record the call", sql, params)
     }
 
-    /// Reserves the call's proof of possession for it. False if another call has used the proof.
-    /// The same call may claim it again, because a blocked call repeats its `begin`.
+    /// Reserves the call's proof of possession for this call. Returns false if another call has
+    /// used the proof. The same call may claim the proof again, because a blocked call repeats its
+    /// `begin`.
     fn claim_proof(&self, call: &Call) -> Result<bool, GuardError> {
         let Some(proof) = call.proof else {
             return Ok(true);
@@ -287,8 +288,8 @@ impl LedgerBatch<'_> {
     }
 }
 
-/// The refusal of a call whose intent is done, but was used with another request or for another
-/// addressee.
+/// Builds the refusal for a call whose intent id was already used, either with another request or
+/// for another addressee.
 fn reused(is_same_request: bool) -> Begun {
     if !is_same_request {
         return refused(&Refusal::IntentReused);

@@ -1,4 +1,4 @@
-//! Which grants may have ended without the ledger knowing.
+//! This module determines which grants may have ended without the ledger knowing.
 //!
 //! **Invariant:** a certificate from before the *cutoff* passes only after its grant has been
 //! confirmed as still held. A file that was restored from a backup lacks the latest fences, and
@@ -25,8 +25,8 @@ const CONFIRMED_MAX: usize = 100_000;
 pub(super) struct Cutoff {
     /// The ledger's count of commits, as last seen.
     pub(super) commits: u64,
-    /// Random for each cutoff, so that a confirmation from before a restore does not count after
-    /// it.
+    /// A random value that is chosen anew for each cutoff, so that a confirmation from before a
+    /// restore is not accepted after the restore.
     challenge: String,
     /// The cutoff, by the monotonic clock.
     at: Instant,
@@ -58,7 +58,8 @@ impl Cutoff {
         self.at_ms = self.at_ms.max(now_ms.saturating_sub(age_ms));
     }
 
-    /// [`Begun::Unconfirmed`], if the entry needs a confirmation and lacks it.
+    /// Returns [`Begun::Unconfirmed`] if the request's grant needs a confirmation from the cluster,
+    /// and the request has none.
     pub(super) fn challenge(&mut self, entry: &Entry) -> Option<Begun> {
         let certificate = &entry.certificate;
         let scope = entry.scope.clone();

@@ -24,7 +24,7 @@ use crate::sqlite::{GuardError, intents};
 const STEP: &str = "keep the failed calls";
 
 impl LedgerBatch<'_> {
-    /// Ends a call as failed. `None` if it has ended before.
+    /// Ends a call as failed. Returns `None` if the call has already ended.
     pub fn fail(&self, failed: &Failed) -> Result<Option<Finished>, GuardError> {
         let sql = "SELECT scope, coalesce(intent, ''), iif(intent IS NULL, zeroblob(32), payload),
             check_request FROM main.epoch_call WHERE id = ? AND resolved IS NULL";
@@ -117,7 +117,7 @@ impl LedgerBatch<'_> {
         Ok(Reopened::Now)
     }
 
-    /// A scope's done and failed intents, the newest first.
+    /// Returns a scope's intents that are done or have failed, the newest first.
     pub fn intents(&self, scope: &Scope, limit: u64) -> Result<Vec<EndedIntent>, GuardError> {
         // With one `min`, SQLite takes the other columns from the row that has the minimum.
         let sql = "SELECT json_object('intent', intent, 'state', min(state), 'at_ms', at_ms) FROM (
@@ -197,7 +197,8 @@ impl LedgerBatch<'_> {
         Ok(past.unwrap_or_default())
     }
 
-    /// Deletes expired failures, at most as many as a sweep deletes intents.
+    /// Deletes expired failures. The limit on their number is the same as for the intents in one
+    /// sweep.
     pub(super) fn sweep_failures(&self) -> Result<(), GuardError> {
         let sql = "DELETE FROM main.epoch_failure NOT INDEXED WHERE rowid IN (
             SELECT rowid FROM main.epoch_failure f INDEXED BY epoch_failure_by_age
@@ -210,7 +211,8 @@ impl LedgerBatch<'_> {
         execute(&self.transaction, STEP, sql, [self.now_ms]).map(drop)
     }
 
-    /// Ends the intent's round. The call may have acted if it has an `outcome`.
+    /// Records a failure, which ends the intent's current round. If `outcome` is given, the call
+    /// may have had an effect.
     fn record_failure(
         &self,
         scope: &str,

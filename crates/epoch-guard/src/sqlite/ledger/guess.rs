@@ -39,7 +39,8 @@ pub(super) struct Occurrence {
     caller_key: Option<IntentId>,
     /// The id under which this occurrence is stored.
     pub(super) intent: IntentId,
-    /// Whether this occurrence was tried before, by this grant or by a predecessor that it follows.
+    /// Whether this occurrence was tried before, either by this grant or by a predecessor whose
+    /// calls this grant is repeating.
     pub(super) was_tried: bool,
 }
 
@@ -100,8 +101,8 @@ impl LedgerBatch<'_> {
             // The call is a retry of the latest occurrence.
             (latest, latest)
         } else if last_writer == epoch || last_user < last_writer {
-            // Another write has come between, so this is not a retry. That write was this grant's,
-            // or that of a grant that never used the intent.
+            // Another write has happened since the latest occurrence, so this call is not a retry.
+            // That write came from this grant, or from a grant that never used the intent.
             (latest, u64::MAX)
         } else if last_user == epoch {
             // This grant is still repeating its predecessor's calls. That is so even if the
@@ -116,8 +117,8 @@ impl LedgerBatch<'_> {
                 next,
             )
         } else {
-            // A successor uses the intent for the first time, and gets its predecessor's first
-            // occurrence.
+            // This grant is a successor, and uses the intent for the first time. Treat the call as
+            // a repeat of the first call that the predecessor made with this intent.
             (first, first)
         };
         loop {
@@ -139,8 +140,8 @@ impl LedgerBatch<'_> {
         }
     }
 
-    /// Records that the grant sends a new call. No older call is open then, so all later revisions are
-    /// this grant's.
+    /// Records that the grant sends a new call. At that point no older grant has an open call, so
+    /// all later revisions belong to this grant.
     pub(super) fn record_sender(&self, entry: &Entry, revision: u64) -> Result<(), GuardError> {
         let sql = "INSERT INTO main.epoch_call_order (scope, sender, sender_revision)
             VALUES (?1, ?2, ?3) ON CONFLICT DO UPDATE SET sender = ?2, sender_revision = ?3,

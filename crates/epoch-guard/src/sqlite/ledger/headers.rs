@@ -34,7 +34,8 @@ impl LedgerBatch<'_> {
         Ok(variant.unwrap_or_else(|| call.clone()))
     }
 
-    /// Records that a call that came with the id `asked` is sent or replayed under `latest`.
+    /// Records that a call is sent or replayed under the intent id `latest`. `asked` is the id with
+    /// which the call arrived.
     pub(super) fn record_headers(
         &self,
         scope: &Scope,
@@ -57,7 +58,8 @@ impl LedgerBatch<'_> {
         execute(&self.transaction, STEP, sql, params).map(drop)
     }
 
-    /// Deletes expired rows of headers, at most as many as a sweep deletes intents.
+    /// Deletes expired rows of headers. The limit on their number is the same as for the intents in
+    /// one sweep.
     pub(super) fn sweep_headers(&self) -> Result<(), GuardError> {
         let sql = "DELETE FROM main.epoch_guessed_headers NOT INDEXED WHERE rowid IN (
             SELECT rowid FROM main.epoch_guessed_headers h INDEXED BY epoch_guessed_headers_by_age

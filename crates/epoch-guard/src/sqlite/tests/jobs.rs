@@ -1,4 +1,5 @@
-//! A file that one-time jobs write to, with a cluster's clock and a guard's clock that tests move.
+//! This test fixture is a database file that one-time jobs write to. Tests can move both the
+//! cluster's clock and the guard's clock.
 
 use std::time::Duration;
 

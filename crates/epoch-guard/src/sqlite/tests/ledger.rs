@@ -1,4 +1,4 @@
-//! What expires in a ledger, and what never does.
+//! These tests check what expires in a ledger, and what never expires.
 
 use epoch_core::Certificate;
 use uuid::Uuid;
@@ -32,7 +32,8 @@ fn begin(batch: &mut LedgerBatch<'_>, grant: &Certificate, request: &str) -> (Uu
     begin_as(&matching, batch, grant, request)
 }
 
-/// Makes a call under a named intent. If it is sent, it fails. Returns whether it was sent.
+/// Makes a call with an explicit intent id. If the ledger lets the call be sent, this records it as
+/// failed. Returns whether the call was sent.
 fn fails(batch: &mut LedgerBatch<'_>, grant: &Certificate) -> bool {
     let matching = Matching {
         replays_failures: true,
@@ -97,7 +98,7 @@ fn doubt(batch: &mut LedgerBatch<'_>, grant: &Certificate) -> Uuid {
     call
 }
 
-/// Makes one call for each letter, and returns those that were sent and not replayed.
+/// Makes one call for each letter. Returns the letters whose calls were sent rather than replayed.
 fn send(batch: &mut LedgerBatch<'_>, grant: &Certificate, requests: &str) -> String {
     let is_sent = |request: &char| match begin(batch, grant, &request.to_string()) {
         (call, Begun::InFlight) => {

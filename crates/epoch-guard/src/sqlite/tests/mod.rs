@@ -1,4 +1,5 @@
-//! The guard on real files, with real signatures. `epoch-core` tests the decisions themselves.
+//! These tests run the guard on real files, with real signatures. `epoch-core` tests the decisions
+//! themselves.
 
 mod bounds;
 mod fences;
@@ -186,7 +187,7 @@ fn cluster() -> ClusterId {
     "018f4d1c-0000-7000-8000-00000000000a".parse().unwrap()
 }
 
-/// A fence whose numbers all differ, so that a mix-up of two columns shows.
+/// Builds a fence whose numbers all differ, so that a test fails if two columns are mixed up.
 fn fence(epoch: u64) -> Fence {
     Fence {
         incarnation: "018f4d1c-0000-7000-8000-000000000001".parse().unwrap(),

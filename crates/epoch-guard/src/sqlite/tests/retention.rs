@@ -8,7 +8,7 @@ use super::jobs::{Jobs, PERIOD, PERIOD_MS};
 use super::*;
 use crate::sqlite_format as sql;
 
-/// Neither a barrier nor a write passes, and neither leaves a fence for the next try.
+/// Asserts that both a barrier and a write are refused, and that neither of them creates a fence.
 #[track_caller]
 fn assert_below_floor(jobs: &mut Jobs, grant: &Certificate) {
     let db = &mut jobs.db;

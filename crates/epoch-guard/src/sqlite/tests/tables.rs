@@ -1,4 +1,5 @@
-//! Installing the guard's tables, protecting the caller's, and recording refusals.
+//! These tests cover installing the guard's tables, protecting the caller's tables, and recording
+//! refusals.
 
 use super::*;
 
