@@ -20,7 +20,7 @@ pub struct Figures {
     pub failed: usize,
     /// The longest time without a grant.
     pub longest_gap_us: u64,
-    /// When the longest time without a grant began.
+    /// The time at which the longest period without a grant began.
     pub longest_gap_from_us: u64,
     /// The latency of the acquires that ended before the first fault.
     pub before: Latency,

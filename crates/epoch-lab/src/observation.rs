@@ -49,8 +49,8 @@ pub enum Event {
         after: u64,
         before: u64,
     },
-    /// A session that was still alive at the end of the run had not released its grant `epoch`.
-    /// `found` is the epoch at which the scope was actually held at that time.
+    /// A session was still alive at the end of the run, and had not released its grant with this
+    /// `epoch`. `found` is the epoch at which the scope was actually held at that time.
     Kept {
         scope: Scope,
         epoch: Epoch,
@@ -73,7 +73,7 @@ pub enum Event {
     Healed { what: String },
     /// The cluster's disks were rolled back. Log positions and request ids may repeat from here on.
     RolledBack,
-    /// The drill expected `what`. `instead` says what it saw, if that was something else.
+    /// The drill expected `what`. If it saw something else, `instead` says what it saw.
     Expected {
         what: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -259,13 +259,13 @@ impl fmt::Display for NodeState {
     }
 }
 
-/// Microseconds as seconds, such as `1.250 s`.
+/// Formats microseconds as seconds, such as `1.250 s`.
 #[must_use]
 pub fn seconds(us: u64) -> String {
     format!("{}.{:03} s", us / 1_000_000, us / 1_000 % 1_000)
 }
 
-/// Enough of a session's hash to tell it from the others of a run.
+/// Shortens a session's hash, keeping enough to distinguish it from the other sessions of a run.
 fn short(session: &SessionHash) -> String {
     session.to_string().chars().take(6).collect()
 }

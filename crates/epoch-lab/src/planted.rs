@@ -30,7 +30,8 @@ bugs! {
     UnknownAsGranted = "unknown-as-granted",
     /// P3: the retry of a granted request gets the next epoch.
     RetryReissues = "retry-reissues",
-    /// P3: the leader treats every copy of an Open that also acquires a scope as a first try.
+    /// P3: if an Open request also acquires a scope, the leader treats every copy of that request
+    /// as a first try.
     LateOpenAcquires,
     /// P4: a certificate names the log index at the time of signing.
     WrongPosition = "wrong-position",
@@ -54,7 +55,7 @@ bugs! {
     FenceOutsideTransaction = "fence-outside-transaction",
     /// A snapshot from the leader arrives without the queues.
     SnapshotWithoutQueue = "snapshot-without-queue",
-    /// A gateway forwards a call before the ledger has committed it.
+    /// A gateway forwards a call before the ledger has committed the call's record.
     ForwardBeforeBegin = "forward-before-begin",
     /// A gateway deletes the ledger's open calls when it starts.
     DoubtForgotten = "doubt-forgotten",
@@ -66,9 +67,10 @@ bugs! {
     PointerOverwritten = "pointer-overwritten",
     /// A leader applies its own entries, and answers, before they are on its disk.
     AppliedBeforeFlush,
-    /// A leader whose own entry is not flushed yet announces an earlier leader's entry as committed.
+    /// A leader announces an earlier leader's entry as committed, before any entry of its own is
+    /// flushed.
     EarlierTermCommitted,
-    /// A leader that cannot replicate keeps leading, and tries no other connection.
+    /// A leader that cannot replicate stays the leader, and does not try a new connection.
     StuckLeaderStays,
     /// A membership change counts a voter as healthy whenever it answers pings and is not far
     /// behind, even if it is hung.
@@ -105,7 +107,8 @@ bugs! {
     /// The leader ignores the request ids of record writes, so a duplicate is detected only if it
     /// has an intent.
     RecordWritesUnordered,
-    /// A gateway replays an intent for any upstream and any party.
+    /// A gateway replays an intent even if the new call is for another upstream, or on behalf of
+    /// another party.
     ReplayForAnyone,
     /// A gateway treats an identical request as a retry, whatever was written in between.
     GuessNeverEnds,
@@ -115,7 +118,8 @@ bugs! {
     ErrorAsDone,
     /// A gateway treats the JSON-RPC error -32600 as proof that the tool never ran.
     InnerErrorAsNotRun,
-    /// A gateway sends a task's intent id as the upstream's key, in every scope.
+    /// A gateway uses a task's intent id as the idempotency key for the upstream, so the key is the
+    /// same in every scope.
     TaskKeyUnscoped,
     /// A gateway sends a corrected call with the same idempotency key as the call that failed.
     KeyOutlivesFailure,

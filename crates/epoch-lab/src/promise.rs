@@ -111,7 +111,7 @@ fn rising(records: &[AnsweredGrant]) -> Result<(), Violation> {
     Ok(())
 }
 
-/// P1 in the log: each grant of a scope is above the one before it.
+/// Checks P1 in the log: each grant of a scope must be above the scope's previous grant.
 pub(crate) fn log_rises<'a>(log: impl Iterator<Item = &'a LoggedGrant>) -> Result<(), Violation> {
     let mut last = BTreeMap::new();
     for grant in log {
@@ -129,7 +129,7 @@ fn rank(record: &AnsweredGrant) -> (Incarnation, Epoch) {
     (record.grant.incarnation, record.grant.epoch)
 }
 
-/// The first two records that have the same key and different grants.
+/// Finds the first two records that have the same key and different grants.
 fn conflict<'a, K: Ord, R>(
     records: impl Iterator<Item = (K, &'a R)>,
     grant: impl Fn(&R) -> &LoggedGrant,
@@ -140,7 +140,8 @@ fn conflict<'a, K: Ord, R>(
         .find(|(first, record)| grant(first) != grant(record))
 }
 
-/// P2: every answered grant is in `log`, the grants that were ever committed in any incarnation.
+/// Checks P2: every answered grant must be in `log`. `log` lists all grants that were ever
+/// committed, in any incarnation.
 ///
 /// # Errors
 /// The first answer that is not in the log.

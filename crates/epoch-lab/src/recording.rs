@@ -122,7 +122,7 @@ impl Recording {
         spans
     }
 
-    /// The start and end of each time between two successive grants.
+    /// Returns the start and end of each interval between two successive grants.
     #[must_use]
     pub fn gaps(&self) -> Vec<(u64, u64)> {
         let mut times: Vec<_> = self.grants().map(|(at_us, _)| at_us).collect();

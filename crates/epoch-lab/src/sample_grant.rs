@@ -25,7 +25,7 @@ pub struct SampleGrant {
 }
 
 impl SampleGrant {
-    /// The claims, for the test's own key to sign.
+    /// Builds the claims, which the test then signs with its own key.
     ///
     /// # Errors
     /// The errors of [`Claims::new`].

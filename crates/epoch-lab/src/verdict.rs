@@ -230,8 +230,8 @@ fn concerns(event: &Event, suspect: &Suspect) -> bool {
     named == (of_scope, of_epoch)
 }
 
-/// The lines of evidence: the failure's sentence, then its observations, merged in order with the
-/// latest faults and leader changes before them.
+/// Builds the lines of evidence. The first line describes the failure. The failure's observations
+/// follow, merged in order with the latest faults and leader changes that preceded them.
 fn evidence(recording: &Recording, (sentence, mut shown): Failure) -> Vec<String> {
     shown.truncate(DIRECT_LINES_MAX);
     let last = shown.last().copied().unwrap_or(0);

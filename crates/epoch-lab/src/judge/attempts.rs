@@ -81,7 +81,8 @@ fn logged(event: &Event, sessions: &Sessions) -> Option<AttemptSuccess> {
     })
 }
 
-/// The sessions that a higher attempt may have ended, and from when.
+/// Returns the sessions that a higher attempt may have ended, each with the earliest time at which
+/// that could have happened.
 pub(super) fn replaceable_from_us(recording: &Recording) -> BTreeMap<SessionHash, u64> {
     let sessions = sessions(recording).into_iter();
     if !recording.is_whole() {

@@ -10,7 +10,8 @@ use crate::recording::Recording;
 
 const P2: &str = "P2 committed before seen";
 
-/// Every answer is in the log, and no grant that a client kept has disappeared.
+/// Checks that every answered grant is in the log, and that no grant has disappeared while its
+/// client still held it.
 pub(super) fn check(life: &Life<'_>) -> Checked {
     let mut answered = life.answered();
     let mut places = life.answers.iter().map(|answer| life.coverage(answer));

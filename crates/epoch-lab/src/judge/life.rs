@@ -1,4 +1,5 @@
-//! The part of a recording between two rollbacks. Within it, no request id or log position repeats.
+//! A `Life` is the part of a recording between two rollbacks. Within it, no request id or log
+//! position repeats.
 
 use std::collections::BTreeMap;
 

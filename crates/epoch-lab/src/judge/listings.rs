@@ -1,4 +1,4 @@
-//! The nodes' history of grants agrees with what the clients saw.
+//! Checks that the nodes' history of grants agrees with what the clients saw.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -228,8 +228,8 @@ impl<'a> Seen<'a> {
         Ok(())
     }
 
-    /// Checks a listed grant against what the clients saw. `backup` is the restored backup, if the
-    /// grant is listed as held in it.
+    /// Checks a grant that a node lists against what the clients saw. If the grant is listed as
+    /// held in a restored backup, `backup` is that backup.
     fn agrees(
         &mut self,
         key: GrantKey<'a>,

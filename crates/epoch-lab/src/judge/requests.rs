@@ -1,4 +1,5 @@
-//! P3: the answers to a request agree, and each grant in the log has a request of its own.
+//! Checks P3: all answers to one request agree, and each grant in the log was caused by a separate
+//! request.
 
 use std::collections::BTreeMap;
 

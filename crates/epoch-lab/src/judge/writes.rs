@@ -97,7 +97,8 @@ fn rows_match_answers(recording: &Recording) -> Result<(), Violation> {
     if !recording.is_whole() {
         return Ok(());
     }
-    // For each grant: its rows, its acknowledged writes, and those with an unknown outcome.
+    // For each grant, count its rows, its acknowledged writes, and its writes with an unknown
+    // outcome.
     let mut counts = BTreeMap::<_, [usize; 3]>::new();
     for observation in &recording.observations {
         let (key, column) = match &observation.event {

@@ -61,13 +61,14 @@ fn violation(newest: &AttemptSuccess, late: &AttemptSuccess) -> Result<(), Viola
 /// attempt's sessions to end.
 #[derive(Debug, Default)]
 pub struct Replacements {
-    /// For each task and attempt number: when the first open with that number or a higher number
-    /// was sent.
+    /// For each task and attempt number, this holds the time of the first request to open a session
+    /// with that number or a higher number.
     first_sent: BTreeMap<Task, BTreeMap<AttemptNumber, u64>>,
 }
 
 impl Replacements {
-    /// `opens` has every open that may have taken effect, with the time at which it was sent.
+    /// Builds the table from `opens`, which lists every request to open a session that may have
+    /// taken effect, with the time at which it was sent.
     pub fn of(opens: impl IntoIterator<Item = (TaskAttempt, u64)>) -> Self {
         let mut first_sent = BTreeMap::<_, BTreeMap<_, _>>::new();
         for (TaskAttempt { task, number }, sent) in opens {
@@ -88,7 +89,8 @@ impl Replacements {
         Self { first_sent }
     }
 
-    /// When the first open of a higher attempt of the same task was sent.
+    /// Returns the time at which a higher attempt of the same task first sent a request to open a
+    /// session.
     #[must_use]
     pub fn possible_from(&self, attempt: &TaskAttempt) -> Option<u64> {
         let higher = (Bound::Excluded(attempt.number), Bound::Unbounded);

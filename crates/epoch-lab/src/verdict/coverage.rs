@@ -1,4 +1,5 @@
-//! Whether a whole recording shows enough to pass. Promises hold trivially where nothing happened.
+//! Checks that enough happened in a complete recording for the run to pass. If nothing happened,
+//! the promises would hold trivially.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Whole recordings, written as the lines of a file.
+//! These tests judge whole recordings, which they write as the lines of a file.
 
 mod attempts;
 mod listings;
@@ -82,7 +82,8 @@ fn watched(at_ms: u64, after: u64, before: u64) -> Value {
     event(at_ms, "watched", part)
 }
 
-/// A correct run, with `more` before its end. The watch has a gap from 20 to 40, and ends at 50.
+/// Returns the recording of a correct run, with the lines `more` inserted before its end. The watch
+/// of the log has a gap from 20 to 40, and ends at 50.
 fn text(more: &[Value]) -> String {
     let good = [
         event(0, "start", json!({"format": 1, "drill": "test"})),
@@ -108,7 +109,7 @@ fn text(more: &[Value]) -> String {
     lines.iter().map(|line| format!("{line}\n")).collect()
 }
 
-/// A rollback, and a grant in the log that follows it.
+/// Returns the lines for a rollback, and for a logged grant that follows the rollback.
 fn after_a_rollback(request_id: u64, epoch: u64) -> Vec<Value> {
     vec![
         event(55, "rolled_back", json!({})),

@@ -1,5 +1,5 @@
-//! Tests of P7 (the newest attempt wins), and that P6 (no early loss) lets a higher attempt end a
-//! session. Session 2 is attempt 2 of the task `t`.
+//! These tests cover P7 (the newest attempt wins). They also check that P6 (no early loss) lets a
+//! higher attempt end a session. Session 2 is attempt 2 of the task `t`.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! The nodes' history of grants, compared with the good run of the parent module.
+//! These tests compare the nodes' history of grants with the correct run that the parent module
+//! defines.
 
 use super::*;
 
@@ -25,7 +26,8 @@ fn sentence(lines: &[Value]) -> String {
     check.evidence.into_iter().next().unwrap_or_default()
 }
 
-/// Like [`sentence`], for `more` followed by the listing of the good run's two grants.
+/// Calls [`sentence`] with the lines `more`, followed by the listing of the correct run's two
+/// grants.
 fn sentence_with(more: &[Value]) -> String {
     let good = [
         listed(100, 11, "released"),
