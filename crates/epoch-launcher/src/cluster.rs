@@ -17,8 +17,8 @@ use crate::ports::Ports;
 
 const ROOT_KEY: &str = "root-key.json";
 
-/// `epochd serve` processes on loopback, with their data in a temporary folder. Dropping the
-/// cluster kills them, and removes the folder.
+/// Runs `epochd serve` processes on loopback, with their data in a temporary folder. Dropping the
+/// cluster kills the processes, and removes the folder.
 #[derive(Debug)]
 pub struct LocalCluster {
     /// The `epochd` program that later starts of nodes will use.
@@ -57,7 +57,8 @@ impl LocalCluster {
         others
     }
 
-    /// The cluster's folder. `node<id>` in it is a node's data, and `node<id>.log` its log.
+    /// Returns the cluster's folder. In it, `node<id>` is a node's data folder, and `node<id>.log`
+    /// is that node's log.
     pub fn path(&self) -> &Path {
         self.folder.path()
     }

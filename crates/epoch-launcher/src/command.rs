@@ -21,7 +21,8 @@ pub fn stdout_of(command: &mut Command) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// A command that runs `program` under `launcher`, which may be empty.
+/// Builds a command that runs `program` under the wrapper command `launcher`. If `launcher` is
+/// empty, the program runs directly.
 pub fn launched(launcher: &[OsString], program: &Path) -> Command {
     let Some((first, arguments)) = launcher.split_first() else {
         return Command::new(program);

@@ -1,4 +1,5 @@
-//! A throwaway `epoch-gateway`, in front of an upstream that this process serves.
+//! Runs a throwaway `epoch-gateway` in front of an upstream. This process itself serves the
+//! upstream.
 
 use std::env;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! Free loopback ports, claimed for as long as a cluster lives.
+//! Finds free loopback ports, and claims them for as long as a cluster lives.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
@@ -43,7 +43,7 @@ impl Ports {
         all_free(first).then_some(Self { first, _claim })
     }
 
-    /// The first node's client port; node n has this plus n - 1.
+    /// Returns the first node's client port. The client port of node n is this port plus n - 1.
     pub fn client(&self) -> u16 {
         self.first
     }

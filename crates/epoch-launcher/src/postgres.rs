@@ -21,7 +21,8 @@ pub use self::pgbouncer::LocalPgBouncer;
 pub use self::programs::{is_installed, program};
 
 const FAST_SHUTDOWN: Signal = Signal::INT;
-/// Unlike SIGKILL, this lets PostgreSQL end its children and free its shared memory.
+/// The signal for PostgreSQL's immediate shutdown. Unlike SIGKILL, it lets PostgreSQL end its
+/// children and free its shared memory.
 const IMMEDIATE_SHUTDOWN: Signal = Signal::QUIT;
 
 /// How to set a server up.
@@ -43,7 +44,7 @@ pub struct PostgresOptions {
 }
 
 impl PostgresOptions {
-    /// An empty server in the temporary folder, without TCP or `fsync`.
+    /// Returns the options for an empty server in the temporary folder, without TCP or `fsync`.
     pub fn new(superuser: &str) -> Self {
         Self {
             superuser: superuser.to_owned(),

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-/// Field `number` of `/proc/<pid>/stat`, numbered as in proc(5), from 3 on.
+/// Returns the field `number` of `/proc/<pid>/stat`. The fields are numbered as in proc(5), and
+/// `number` must be at least 3.
 fn stat(pid: u32, number: usize) -> Result<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // Field 2 is the name, in parentheses. It can contain anything.
@@ -33,7 +34,8 @@ pub fn children(pid: u32) -> Result<Vec<u32>> {
     Ok(pids.filter(is_child).collect())
 }
 
-/// User and system time of the children that have ended, to a clock tick.
+/// Returns the user and system CPU time of the process's children that have ended. The resolution
+/// is one clock tick.
 pub fn ended_children_cpu_time(pid: u32) -> Result<Duration> {
     let ticks = stat(pid, 16)?.parse::<u64>()? + stat(pid, 17)?.parse::<u64>()?;
     Ok(Duration::from_secs(ticks) / u32::try_from(rustix::param::clock_ticks_per_second())?)

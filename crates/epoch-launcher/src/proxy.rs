@@ -1,4 +1,5 @@
-//! TCP proxies in front of the nodes, which hold back, delay or throttle traffic and cut connections.
+//! This module puts TCP proxies in front of the nodes. The proxies can hold back, delay or throttle
+//! traffic, and cut connections.
 
 mod sockets;
 
@@ -31,11 +32,12 @@ pub enum Pass {
     Requests,
     /// Responses, but no requests.
     Responses,
-    /// Everything, at this many bytes a second for each connection and direction.
+    /// Forwards everything, at this many bytes a second for each connection and direction.
     Slowly(u32),
-    /// Everything, delayed to give this round-trip time.
+    /// Forwards everything, with a delay that results in this round-trip time.
     Far(Duration),
-    /// Everything up to the first large write, as on a path that loses large packets.
+    /// Forwards everything up to the first large write, like a network path that loses large
+    /// packets.
     SmallWrites,
     /// Nothing. Connections stay open.
     Nothing,
@@ -98,7 +100,8 @@ impl Proxies {
         Self::install_for(cluster, 1, "EPOCHD_PEER_LISTEN")
     }
 
-    /// `listener` indexes a node's addresses, and `setting` overrides where that listener binds.
+    /// `listener` is an index into a node's addresses. `setting` names the setting that overrides
+    /// the address to which that listener binds.
     fn install_for(cluster: &mut LocalCluster, listener: usize, setting: &str) -> Result<Self> {
         let mut all = Self::default();
         for id in cluster.ids() {

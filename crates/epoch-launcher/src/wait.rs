@@ -8,7 +8,8 @@ use tokio::task::JoinSet;
 /// How often a condition is polled.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// The longest wait. It is far above what anything needs: reaching it means a hang.
+/// The longest wait. It is far longer than any operation needs, so reaching it means that something
+/// hangs.
 pub const BOUND: Duration = Duration::from_secs(60);
 
 /// Polls `probe` until it succeeds. After [`BOUND`], fails with the probe's last error.
@@ -46,7 +47,8 @@ pub async fn bounded<T>(what: &str, future: impl Future<Output = T>) -> Result<T
     output.with_context(|| format!("gave up waiting until {what}"))
 }
 
-/// The results of all tasks, in the order in which they end, or the first error.
+/// Returns the results of all tasks, in the order in which the tasks end. If a task fails, returns
+/// the first error.
 pub async fn all<T: 'static>(mut tasks: JoinSet<Result<T>>) -> Result<Vec<T>> {
     let mut results = Vec::new();
     while let Some(result) = tasks.join_next().await {

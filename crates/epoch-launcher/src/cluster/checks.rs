@@ -54,7 +54,8 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// The JSON report of `epochd inspect` on a stopped node. Fails if it finds damage.
+    /// Runs `epochd inspect` on a stopped node, and returns its JSON report. Fails if the command
+    /// finds damage.
     pub fn inspect(&self, id: u64, arguments: &[&str]) -> Result<Value> {
         let mut inspect = self.epochd();
         inspect.envs(self.node(id)?.environment.clone());
@@ -68,7 +69,8 @@ impl LocalCluster {
         Ok(fs::read_to_string(self.log_path(id))?)
     }
 
-    /// A node's log lines as JSON objects. Any other line, such as a panic's, becomes a `message`.
+    /// Returns a node's log lines as JSON objects. A line that is not JSON, such as a panic
+    /// message, becomes an object with that line as its `message`.
     pub fn log(&self, id: u64) -> Result<Vec<Value>> {
         let parse = |line| serde_json::from_str(line).unwrap_or(json!({ "message": line }));
         Ok(self.raw_log(id)?.lines().map(parse).collect())

@@ -19,8 +19,8 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Makes every node obey [`bend`](Self::bend) and [`slow_disk`](Self::slow_disk), from its next
-    /// start on.
+    /// Makes [`bend`](Self::bend) and [`slow_disk`](Self::slow_disk) take effect on every node,
+    /// from the node's next start on.
     pub fn make_bendable(&mut self) -> Result<()> {
         for id in self.ids() {
             self.bend(id, 0)?;
@@ -102,7 +102,8 @@ impl LocalCluster {
         Ok(status)
     }
 
-    /// Starts a node that must exit by itself with `code`. Returns what this process logged.
+    /// Starts a node that is expected to exit by itself with `code`. Returns what the node logged
+    /// during this run.
     pub async fn start_fails(&mut self, id: u64, code: i32) -> Result<String> {
         let earlier = self.raw_log(id)?.len();
         self.start_node(id)?;

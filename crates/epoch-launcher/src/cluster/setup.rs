@@ -1,4 +1,4 @@
-//! Creating the nodes' folders: by `init`, `restore` or `join`.
+//! This module creates the nodes' folders, with `init`, `restore` or `join`.
 
 use std::fs;
 use std::path::Path;
@@ -11,14 +11,14 @@ use super::{LocalCluster, LocalNode, ROOT_KEY};
 use crate::command::{launched, stdout_of};
 use crate::ports::Ports;
 
-/// The most nodes that get addresses: one more than a cluster accepts.
+/// The most nodes that get addresses. This is one more than the most nodes that a cluster accepts.
 const NODES_MAX: u16 = 10;
 /// A block of ports has room for this many nodes. Further nodes get another loopback address.
 const NODES_PER_HOST: u16 = 5;
 const FOLDER_PREFIX: &str = "epochd-local-";
 
 impl LocalCluster {
-    /// An empty folder, and ports for `count` nodes of the program `epochd`.
+    /// Creates an empty folder, and claims ports for `count` nodes of the program `epochd`.
     pub fn empty(epochd: &Path, count: u16) -> Result<Self> {
         let folder = TempDir::with_prefix(FOLDER_PREFIX);
         let folder = folder.context("no temporary folder: check TMPDIR")?;
@@ -40,7 +40,8 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Bootstraps up to five nodes with `epochd init` and these extra arguments, and starts none.
+    /// Bootstraps up to five nodes with `epochd init` and these extra arguments. It does not start
+    /// the nodes.
     pub fn init(epochd: &Path, count: u16, arguments: &[&str]) -> Result<Self> {
         Self::empty(epochd, count)?.bootstrapped(arguments)
     }
@@ -129,7 +130,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// A command for the `epochd` program, without this process's `EPOCHD_*` settings. On an
+    /// Builds a command for the `epochd` program, without this process's `EPOCHD_*` settings. On an
     /// operator's machine, those settings may name a real node's folder, files and addresses.
     pub(super) fn epochd(&self) -> Command {
         let mut command = launched(&self.launcher, &self.epochd);

@@ -29,7 +29,7 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    /// A port, and a new folder under `parent`, without a process yet.
+    /// Claims a port, and creates a new folder under `parent`. It does not start a process yet.
     pub(super) fn new(parent: &Path, signal_on_drop: Signal) -> Result<Self> {
         let folder = TempDir::with_prefix_in("epochd-pg-", parent)?;
         fs::set_permissions(&folder, Permissions::from_mode(0o700))?;
@@ -56,15 +56,15 @@ impl Daemon {
         Ok(self.process.as_ref().context("no server was started")?.id())
     }
 
-    /// A command that runs in the folder, as the server's user.
+    /// Builds a command that runs in the server's folder, as the server's user.
     pub(super) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         if geteuid().is_root() {
             command.uid(NOBODY).gid(NOBODY);
         }
         command.current_dir(self.path()).env("LC_ALL", "C");
-        // Either variable could connect a standby to the operator's real database, whatever host
-        // the standby is given.
+        // Remove these two variables. Either of them could connect a standby to the operator's real
+        // database, whatever host the standby is given.
         command.env_remove("PGHOSTADDR").env_remove("PGSERVICE");
         command
     }
@@ -79,7 +79,8 @@ impl Daemon {
         self.process = Some(child.with_context(|| format!("cannot run {command:?}"))?);
 
         let mut probe = tokio::process::Command::new(program("pg_isready"));
-        // The user need not exist: a refusal shows that the server is ready, too.
+        // The user does not have to exist, because even a refused login shows that the server is
+        // ready.
         probe.args(["-U", "test", "-d", "postgres"]);
         probe.args(["-h", host, "-p", &self.port().to_string()]);
         probe.stdout(Stdio::null());

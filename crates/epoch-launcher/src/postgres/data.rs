@@ -26,7 +26,7 @@ pub struct Address {
 pub enum Data {
     /// The result of `initdb`.
     Empty,
-    /// A copy of this template folder, which is much quicker than `initdb`. The first server
+    /// Copies this template folder, which is much quicker than running `initdb`. The first server
     /// creates the template with `initdb`. The template must be on the same file system as the
     /// temporary folder.
     Template(PathBuf),

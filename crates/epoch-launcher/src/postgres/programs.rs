@@ -6,8 +6,8 @@ use std::{env, fs};
 
 use crate::command::stdout_of;
 
-/// The path of one of PostgreSQL's programs: in `EPOCHD_POSTGRES_BIN`, in Debian's newest folder, or
-/// on the `PATH`.
+/// Returns the path of one of PostgreSQL's programs. It is looked up in `EPOCHD_POSTGRES_BIN`, in
+/// the folder of Debian's newest PostgreSQL version, or on the `PATH`.
 #[must_use]
 pub fn program(name: &str) -> PathBuf {
     let debian = || {

@@ -1,4 +1,4 @@
-//! Which process has opened a loopback connection.
+//! Finds out which process has opened a loopback connection.
 //!
 //! A proxy cannot tell which node is calling: the traffic is encrypted, and nodes do not bind their
 //! outgoing sockets to a known address. The kernel knows: `/proc/net/tcp` has each socket's inode,
