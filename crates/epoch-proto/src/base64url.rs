@@ -1,4 +1,5 @@
-//! Bytes in JSON: written as base64url without padding, read in either alphabet, padded or not.
+//! Serializes bytes in JSON. They are written as base64url without padding. Both base64 and
+//! base64url are read, with or without padding.
 
 use base64::Engine as _;
 use base64::display::Base64Display;

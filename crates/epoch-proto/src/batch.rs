@@ -1,4 +1,4 @@
-//! What both ends of a stream of batched calls agree on.
+//! This module has the definitions that client and node share for a stream of batched calls.
 
 use prost::Message;
 use tonic::{Code, Status};
@@ -50,7 +50,7 @@ macro_rules! implement {
 with_batchable!(implement);
 
 impl BatchedAnswer {
-    /// The answer to call `id`: its encoded response, or its failure.
+    /// Builds the answer to call `id`, from either its encoded response or its failure.
     #[must_use]
     pub fn new(id: u64, result: Result<Vec<u8>, Status>) -> Self {
         match result {

@@ -19,7 +19,7 @@ pub struct ClusterName {
 }
 
 impl ClusterName {
-    /// Whether this is `other`, or a later restore of it.
+    /// Returns whether this name equals `other`, or names the same cluster after a later restore.
     #[must_use]
     pub fn continues(self, other: Self) -> bool {
         self.cluster == other.cluster && self.incarnation >= other.incarnation

@@ -17,7 +17,8 @@ const DECODE_BYTES: usize = 256;
 /// default.
 const YIELD_BYTES: usize = 32 << 10;
 
-/// Protobuf, without the two buffers of 8 KiB that tonic's codec allocates for every call.
+/// A Protobuf codec with small buffers. In contrast, tonic's codec allocates two buffers of 8 KiB
+/// for every call.
 #[derive(Debug)]
 pub struct SmallBuffers<T, U>(PhantomData<(T, U)>);
 

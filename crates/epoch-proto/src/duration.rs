@@ -1,4 +1,4 @@
-//! Durations: `"10s"` in JSON, whole milliseconds inside.
+//! Converts durations, which are text such as `"10s"` in JSON, and whole milliseconds internally.
 
 use prost_types::Duration;
 use serde::{Deserialize, Deserializer, Serializer, de};
@@ -85,7 +85,8 @@ pub fn from_ms(ms: u64) -> Duration {
     }
 }
 
-/// A number of seconds for people, in at most two units and rounded down: `42s`, `3m 5s`, `2d 7h`.
+/// Formats a number of seconds for people, in at most two units and rounded down: `42s`, `3m 5s`,
+/// `2d 7h`.
 #[must_use]
 pub fn rough(seconds: u64) -> String {
     let minutes = seconds / 60;

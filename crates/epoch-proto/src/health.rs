@@ -26,9 +26,9 @@ use crate::v1::{Finding, Health, StatusResponse};
 
 /// The verdict if there is no finding.
 pub const HEALTHY: &str = "healthy";
-/// The verdict if an acquire through the node succeeds, but an operator has something to do. It
-/// also covers two cases in which acquires may fail, as the summary then says: a leader that has
-/// just lost its majority, and writes that need a very slow disk.
+/// This is the verdict if an acquire through the node succeeds, but an operator needs to act. It
+/// also covers two cases in which acquires may fail: the leader has just lost its majority, or
+/// writes have to wait for a very slow disk. In those cases, the summary says so.
 pub const DEGRADED: &str = "degraded";
 /// The verdict if an acquire through the node fails.
 pub const UNAVAILABLE: &str = "unavailable";

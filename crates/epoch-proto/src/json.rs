@@ -1,5 +1,5 @@
-//! Readers for what protobuf's JSON allows and serde does not: a number in quotes, and `null` for a
-//! default.
+//! These deserializers accept two things that protobuf's JSON allows and serde does not: a number
+//! in quotes, and `null` in place of a default value.
 
 use std::fmt;
 use std::marker::PhantomData;

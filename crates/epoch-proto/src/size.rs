@@ -12,7 +12,7 @@ pub fn parse_size(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
 }
 
-/// A number of bytes for people, rounded down: `512 bytes`, `4.0 KiB`, `204.8 MiB`.
+/// Formats a number of bytes for people, rounded down: `512 bytes`, `4.0 KiB`, `204.8 MiB`.
 #[must_use]
 pub fn rough_size(bytes: u64) -> String {
     let (unit, name) = match bytes {

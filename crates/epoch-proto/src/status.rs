@@ -65,7 +65,7 @@ fn codes(reason: Reason) -> (Code, u16) {
     }
 }
 
-/// A refusal as a gRPC status, with `google.rpc.ErrorInfo`.
+/// Builds the gRPC status for a refusal, with a `google.rpc.ErrorInfo` attached.
 ///
 /// `details` are ordered pairs such as `("epoch", "42")`.
 #[must_use]
@@ -75,14 +75,15 @@ pub fn refusal(reason: Reason, message: &str, details: &[(String, String)]) -> S
     Status::with_error_details(grpc_code(reason), message, details)
 }
 
-/// The reason in a status. `None` if the status is not from epochd, as after a broken connection.
+/// Extracts the reason from a status. Returns `None` if the status is not from epochd, for example
+/// after a broken connection.
 #[must_use]
 pub fn reason_of(status: &Status) -> Option<Reason> {
     let info = status.get_details_error_info()?;
     Reason::parse(&info.reason).filter(|_| info.domain == ERROR_DOMAIN)
 }
 
-/// One of the details that a node has given with its refusal, such as `attempt`.
+/// Returns one of the details that a node has given with its refusal, such as `attempt`.
 #[must_use]
 pub fn detail_of(status: &Status, name: &str) -> Option<String> {
     let mut info = status.get_details_error_info()?;

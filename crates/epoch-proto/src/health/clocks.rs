@@ -52,13 +52,13 @@ fn time_ahead(clock: &Clock) -> String {
     format!("the cluster's time is {ahead} ahead of real time")
 }
 
-/// Whether the clocks disagree. False without a reachable majority, because the clocks cannot be
-/// compared then.
+/// Returns whether the clocks disagree. Returns false if no majority is reachable, because the
+/// clocks cannot be compared then.
 pub(super) fn disagree(status: &StatusResponse, clock: &Clock) -> bool {
     clock.standing == "disagrees" && VoterCount::of(status).is_majority()
 }
 
-/// Why nothing is granted, if the clocks explain it.
+/// If the state of the clocks keeps the cluster from issuing grants, this returns the explanation.
 pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
     let clock = status.clock.as_ref()?;
     if clock.poisoned {
@@ -68,7 +68,7 @@ pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
             "wait, or allow grants with the root key: `epochctl statement make clock --help`",
         ));
     }
-    // Before its first leader, a node may not have compared any clock yet.
+    // A node that has not had a leader yet may not have compared its clock with any other.
     (status.leader.is_some() && disagree(status, clock) && !clock.knows_time).then(|| {
         let problem = "no majority of the clocks agrees, so the time is unknown";
         finding("time_unknown", problem, SET_CLOCKS)

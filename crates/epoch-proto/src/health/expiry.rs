@@ -6,15 +6,16 @@ use crate::v1::{ExpiringTokens, Finding, StatusResponse, TlsCertificate};
 
 const DUE_WITHIN_S_MAX: u64 = 30 * 86_400;
 
-/// Whether a credential is in the last fifth of its lifetime, and in its last 30 days. An automatic
-/// renewal usually happens while a third of the lifetime is left, so a credential that is renewed
-/// that way is never reported.
+/// Returns whether a credential is both in the last fifth of its lifetime and in its last 30 days.
+/// An automatic renewal usually happens while a third of the lifetime is left, so a credential that
+/// is renewed automatically is never reported.
 #[must_use]
 pub fn is_due_for_renewal(left_s: u64, lifetime_s: u64) -> bool {
     left_s < (lifetime_s / 5).min(DUE_WITHIN_S_MAX)
 }
 
-/// One finding for each certificate that is due for renewal or has expired, and one for all tokens.
+/// Returns one finding for each certificate that is due for renewal or has expired. All tokens
+/// share a single finding.
 pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding> {
     let of_certificates = status.nodes.iter().flat_map(|node| {
         let all = node.tls_certificates.iter();

@@ -4,8 +4,8 @@ use super::finding::finding;
 use crate::duration;
 use crate::v1::{Finding, Node, StatusResponse};
 
-/// A chain of bundles that reaches this percentage of its limit is a finding. The alert in
-/// alerts.yml has the same threshold.
+/// A finding is reported once the chain of bundles reaches this percentage of its limit. The alert
+/// in alerts.yml has the same threshold.
 const CHAIN_LONG_PERCENT: u32 = 75;
 const SIGN_WITH_ROOT: &str = "sign the next bundle with the root key: `epochctl key sign --help`";
 
@@ -19,8 +19,8 @@ pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding>
 
 fn of_node(node: &Node) -> Option<Finding> {
     let id = node.id;
-    // Report unwritable keys first: such a node cannot offer the key that would replace a missing
-    // one.
+    // Report first that a node cannot write its keys, because such a node cannot offer a new key to
+    // replace a missing key.
     if node.keys_unwritable {
         return Some(finding(
             "keys_unwritable",
@@ -62,8 +62,8 @@ fn bundle(status: &StatusResponse) -> Option<Finding> {
             SIGN_WITH_ROOT,
         ));
     }
-    // The leader renews a bundle after a third of its lifetime, so the renewal is overdue after
-    // half of it.
+    // The leader renews a bundle after a third of its lifetime, so the renewal is overdue once half
+    // of the lifetime has passed.
     (bundle.left_s < bundle.lifetime_s / 2).then(|| {
         finding(
             "bundle_overdue",

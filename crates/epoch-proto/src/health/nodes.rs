@@ -3,8 +3,8 @@
 use super::finding::finding;
 use crate::v1::{Finding, Node, StatusResponse};
 
-/// A node's state. A status from a node of the first release has no states. But it has the formats
-/// of each peer that the node reaches, so a peer with formats counts as up.
+/// Returns a node's state. A node of the first release does not report states in its status. But it
+/// does report the formats of each peer that it reaches, so a peer with formats counts as up.
 #[must_use]
 pub fn state(node: &Node) -> &str {
     match node.state.as_str() {
@@ -47,7 +47,7 @@ pub(super) fn voters(status: &StatusResponse) -> impl Iterator<Item = &Node> {
     status.nodes.iter().filter(|node| is_voter(node))
 }
 
-/// Whether the responding node knows no reason why an acquire through it should fail.
+/// Returns true unless the responding node knows a reason why an acquire through it would fail.
 pub(super) fn takes_acquires(status: &StatusResponse) -> bool {
     status.not_ready.is_none() || status.forwards()
 }
@@ -60,7 +60,7 @@ fn lacks_majority(status: &StatusResponse) -> bool {
     status.leader.is_none() && !VoterCount::of(status).is_majority()
 }
 
-/// Why nothing is granted, if the members explain it.
+/// If the state of the members keeps the cluster from issuing grants, this returns the explanation.
 pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
     if is_self_lost(status) {
         return Some(finding(
@@ -84,10 +84,12 @@ pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
     })
 }
 
-/// One finding for each member that is not up, unless the [`outage`] covers it.
+/// Returns one finding for each member that is not up, unless [`outage`] already reports that
+/// member.
 pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
     if is_self_lost(status) {
-        // The peers of a lost node ignore it, so it knows nothing about them.
+        // The responding node is in the state "lost". Its peers ignore it, so it knows nothing
+        // about them.
         return Vec::new();
     }
     let is_covered = |node: &Node| {

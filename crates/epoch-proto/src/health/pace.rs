@@ -6,8 +6,8 @@ use crate::v1::{Finding, Node, StatusResponse};
 
 /// The longest round trip between voters that a cluster works with.
 pub const ROUND_TRIP_MS_MAX: u64 = 400;
-/// A flush that takes longer than this is a finding. The cluster still works, but each write waits
-/// that long.
+/// A finding is reported if a flush takes longer than this. The cluster still works, but each write
+/// waits that long.
 pub const FLUSH_MS_MAX: u64 = 250;
 /// A flush counts as hanging once it has taken this long, which is a client's default deadline.
 pub const FLUSH_HANGS_MS: u64 = 10_000;
@@ -15,7 +15,7 @@ pub const FLUSH_HANGS_MS: u64 = 10_000;
 /// running and then for its own flush, and the two together can exceed a client's deadline.
 const FLUSH_TIMES_OUT_MS: u64 = FLUSH_HANGS_MS / 2;
 
-/// A round trip or a flush time for people, such as `0.3 ms` or `1200 ms`.
+/// Formats a round-trip time or a flush time for people, such as `0.3 ms` or `1200 ms`.
 #[must_use]
 pub fn pace(time_us: Option<u64>) -> String {
     match time_us {
@@ -25,8 +25,8 @@ pub fn pace(time_us: Option<u64>) -> String {
     }
 }
 
-/// Why nothing is granted, if the leader's disk hangs, or so many disks hang that no majority is
-/// left.
+/// Explains why the cluster issues no grants, if hanging disks are the cause. That is the case if
+/// the leader's disk hangs, or if so many disks hang that no majority is left.
 pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
     Some(finding(
         "disk_hangs",
@@ -35,13 +35,15 @@ pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
     ))
 }
 
-/// Why grants may time out, if they need a disk that is too slow for a client's default deadline.
+/// If grants have to wait for a disk that is too slow for a client's default deadline, this returns
+/// a text that explains why they may time out.
 pub(super) fn time_outs(status: &StatusResponse) -> Option<String> {
     waits_for_disks(status, FLUSH_TIMES_OUT_MS).or_else(|| waits_for_signers(status))
 }
 
-/// Names the nodes that sign certificates, if the disks of all of them are too slow for a client's
-/// default deadline. A node signs only what it has stored.
+/// If every node that signs certificates has a disk that is too slow for a client's default
+/// deadline, this names those nodes. Their disks matter because a node signs only what it has
+/// stored.
 fn waits_for_signers(status: &StatusResponse) -> Option<String> {
     let signs = |node: &&Node| !node.cannot_sign && matches!(state(node), "up" | "behind");
     let signers: Vec<_> = voters(status).filter(signs).collect();

@@ -1,7 +1,7 @@
 use super::*;
 use crate::v1::{BundleStatus, Clock, DiskSpace, FormatRange, Node, TlsCertificate};
 
-/// Node 1's view of three nodes that are up. Node 2 leads.
+/// Returns node 1's status in a cluster of three nodes that are all up. Node 2 is the leader.
 fn healthy() -> StatusResponse {
     let node = |id| Node {
         id,
@@ -30,7 +30,8 @@ fn healthy() -> StatusResponse {
     }
 }
 
-/// The verdict and the kinds of the findings, after a change to the healthy status.
+/// Applies `change` to the healthy status, and returns the resulting verdict and the kinds of the
+/// findings.
 fn judged(change: impl FnOnce(&mut StatusResponse)) -> String {
     let mut status = healthy();
     change(&mut status);

@@ -1,4 +1,5 @@
-//! How many more voters may fail. A grant needs a majority that stores it, and a node that signs it.
+//! Computes how many more voters may fail before grants stop. A grant needs a majority to store it,
+//! and a node to sign it.
 //!
 //! Invariant: a cluster that tolerates no failure is healthy only if it has a single node. A voter
 //! that does not count toward the tolerance has a finding of its own, and this file has the
@@ -10,7 +11,8 @@ use super::nodes::{state, voters};
 use super::pace::{FLUSH_HANGS_MS, ROUND_TRIP_MS_MAX};
 use crate::v1::{Finding, Health, Node, StatusResponse};
 
-/// How many more voters may stop, whichever they are, in a cluster that grants now.
+/// Returns how many more voters may stop, no matter which ones, before the cluster stops issuing
+/// grants. The cluster must currently be able to issue grants.
 pub(super) fn failures(status: &StatusResponse) -> u32 {
     // If the clocks disagree, the leader may be the last node that knows the time.
     let clock = status.clock.as_ref();
@@ -28,7 +30,8 @@ pub(super) fn failures(status: &StatusResponse) -> u32 {
     u32::try_from(spare_voters.min(spare_signers)).unwrap_or(u32::MAX)
 }
 
-/// Leaves out the node with the most broken links, until all that remain reach each other.
+/// Repeatedly removes the node with the most broken links, until all remaining nodes reach each
+/// other.
 fn linked(mut nodes: Vec<&Node>) -> Vec<&Node> {
     loop {
         let broken_links = nodes.iter().map(|node| {
@@ -54,12 +57,13 @@ fn is_working(node: &&Node) -> bool {
 }
 
 fn has_usable_key(node: &&Node) -> bool {
-    // The cluster learns of a lost key only once its node has stored a new one.
+    // The cluster learns that a node has lost its key only after that node has stored a new key.
     let is_missing = node.key_missing || node.cannot_sign && node.keys_unwritable;
     !is_missing && !node.key_too_new()
 }
 
-/// Why the cluster would tolerate no failure even with all its voters up.
+/// Returns the findings that explain why the cluster would tolerate no failure even if all its
+/// voters were up.
 pub(super) fn findings(status: &StatusResponse) -> Option<Finding> {
     let signers: Vec<_> = voters(status).filter(has_usable_key).collect();
     match (voters(status).count(), signers.as_slice()) {
