@@ -56,7 +56,8 @@ impl FenceColumns {
     }
 }
 
-/// The decision on a write: whether it is a replay, whether the fence rises, and the refusal as JSON.
+/// The decision on a write. Its parts are whether the write is a replay, whether the fence rises,
+/// and the refusal as JSON.
 type Decided = (bool, bool, Option<String>);
 
 /// A certificate that has been verified.
@@ -66,7 +67,7 @@ pub(crate) struct NativeCertificate(pub(crate) epoch_core::Certificate);
 
 #[pymethods]
 impl NativeCertificate {
-    /// The columns of the fence after this certificate has raised it.
+    /// Returns the columns that the fence has after this certificate has raised it.
     fn fence(&self) -> FenceColumns {
         let fence = self.0.fence();
         let Position {
@@ -132,13 +133,13 @@ impl NativeCertificate {
         })
     }
 
-    /// The refusal of this certificate because it is not above the floor of forgotten scopes, as
-    /// JSON.
+    /// Returns, as JSON, the refusal for a certificate that is not above the floor of forgotten
+    /// scopes.
     fn forgotten(&self) -> String {
         self.detail(&Refusal::forgotten(self.0.epoch()), false)
     }
 
-    /// Decides a barrier: whether the fence rises, and the refusal as JSON.
+    /// Decides on a barrier. Returns whether the fence rises, and the refusal as JSON.
     fn decide_advance(
         &self,
         scope: &str,
@@ -160,7 +161,7 @@ impl NativeCertificate {
         failure.with("raises_fence", raises_fence).to_json()
     }
 
-    /// A refusal with the fields that the PostgreSQL guard gives it.
+    /// Builds a refusal with the same fields as a refusal from the PostgreSQL guard.
     pub(crate) fn refused(&self, refusal: &Refusal) -> ErrorDetail {
         let failure = ErrorDetail::refused(refusal.reason(), refusal)
             // The refusal's message already ends with the next step.

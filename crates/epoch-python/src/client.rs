@@ -134,7 +134,8 @@ impl NativeClient {
         lease.start(Arc::clone(self.0.get()?), request, tickets)
     }
 
-    /// Answers the ticket once the closes that are now running in the background have ended.
+    /// Answers the ticket once all sessions that are now closing in the background have finished
+    /// closing.
     fn finish_closes(&self, ticket: Ticket) -> Result<(), ErrorDetail> {
         let shared = Arc::clone(self.0.get()?);
         self.0.get()?.runtime.spawn(async move {

@@ -49,8 +49,8 @@ impl SharedNativeClient {
             Some(verifier) => match verifier.verify(token, now_ms) {
                 Ok(certificate) => return Ok(NativeCertificate(certificate)),
                 Err(error) => {
-                    // A fresh chain may also help with an epoch that is too far ahead, because a
-                    // statement that allows it comes with the bundles.
+                    // A fresh chain may also help if the epoch is too far ahead, because the chain
+                    // can include a root key's statement that allows such an epoch.
                     let is_too_far = matches!(error, VerifyError::EpochTooFar { .. });
                     (
                         error.to_string(),
@@ -95,8 +95,8 @@ impl SharedNativeClient {
         let mut trust = Trust::new(self.pin.clone().unwrap_or_else(own_pin));
         let now_ms = epoch_clock::unix_ms();
         for statement in statements {
-            // Skip a statement that is refused. One that has expired, or that concerns only the
-            // cluster, has no bearing on which certificates are valid.
+            // Skip a statement that is refused. A statement that has expired, or that concerns only
+            // the cluster, does not affect which certificates are valid.
             drop(trust.adopt_statement(statement, now_ms));
         }
         // If a statement of the root key is in force, use a pinned verifier even without a pin.

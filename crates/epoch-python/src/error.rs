@@ -1,4 +1,5 @@
-//! Errors on their way to Python, in the JSON form of the PostgreSQL guard's error detail.
+//! Converts errors for Python. They use the same JSON form as the error detail of the PostgreSQL
+//! guard.
 
 use std::fmt::Display;
 
@@ -22,13 +23,14 @@ create_exception!(
 pub(crate) struct ErrorDetail(Value);
 
 impl ErrorDetail {
-    /// `kind` names the exception's class where the reason alone does not.
+    /// `kind` names the exception's class, for the cases in which the reason alone does not
+    /// determine the class.
     fn new(kind: Option<&str>, reason: Option<Reason>, message: &str, next_step: &str) -> Self {
         let reason = reason.map(Reason::as_str);
         Self(json!({"kind": kind, "reason": reason, "message": message, "next_step": next_step}))
     }
 
-    /// An argument cannot be used. The message says what to give instead.
+    /// Builds the error for an unusable argument. The message says what to give instead.
     pub(crate) fn usage(message: impl Display) -> Self {
         Self::new(
             None,
@@ -76,7 +78,8 @@ impl From<Error> for ErrorDetail {
             }
             ErrorKind::Refused(_) | ErrorKind::Protocol(_) => (None, error.reason()),
         };
-        // The client's own advice is about request ids, which Python callers never see.
+        // Replace the Rust client's advice, because it is about request ids, which Python callers
+        // never see.
         let next_step = match reason {
             None | Some(Reason::NoLeader | Reason::NoQuorum | Reason::SessionExpired)
                 if kind.is_some() =>

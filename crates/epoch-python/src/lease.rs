@@ -1,4 +1,4 @@
-//! One grant in a session of its own, from the acquire to the close.
+//! A lease holds one grant in a session of its own, from the acquire until the session is closed.
 //!
 //! Because each grant has its own session, two `with` blocks of one process queue for a scope just
 //! as two processes do. Closing the session undoes both a wait and a grant, wherever the caller was
@@ -18,8 +18,8 @@ use crate::error::ErrorDetail;
 use crate::per_process::PerProcess;
 use crate::runtime::Ticket;
 
-/// How long an interrupted `with` block still waits for the answer to its open. That call may have
-/// acquired the scope, which should be free when the block ends.
+/// How long an interrupted `with` block still waits for the answer to its request to open a
+/// session. That request may have acquired the scope, which should be free when the block ends.
 const OPEN_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -53,7 +53,8 @@ struct SharedNativeLease {
 
 #[pymethods]
 impl NativeLease {
-    /// Creates a lease. Given a secret of 32 random bytes, the session gets a holder's key.
+    /// Creates a lease. If a secret of 32 random bytes is given, the session gets a holder key that
+    /// is made from it.
     #[new]
     fn new(secret: Option<[u8; 32]>) -> Result<Self, ErrorDetail> {
         let key = secret.as_ref().map(HolderKey::from_seed).transpose();
@@ -89,7 +90,7 @@ impl NativeLease {
         Ok(self.grant()?.certificate().to_string())
     }
 
-    /// The proof of possession for one request, if the session has a key.
+    /// Returns the proof of possession for one request, if the session has a key.
     fn proof(
         &self,
         method: &str,

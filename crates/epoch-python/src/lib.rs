@@ -64,7 +64,7 @@ use pyo3::prelude::*;
 
 use crate::error::ErrorDetail;
 
-/// The seconds of a duration such as `1m 30s`.
+/// Parses a duration such as `1m 30s`, and returns it in seconds.
 #[pyfunction]
 fn parse_duration(name: &str, text: &str) -> Result<f64, ErrorDetail> {
     let duration = epoch_proto::duration::parse(epoch_core::trimmed(text));

@@ -24,8 +24,9 @@ type Started = Result<ObjectTransfer, ErrorDetail>;
 #[derive(Debug)]
 pub(crate) struct NativeStore(PerProcess<(Arc<ObjectGuard>, Handle, Arc<Mailbox>)>);
 
-/// The parts of a batch: keys with their bytes, keys with their files, and key prefixes with their
-/// folder and whether to follow its links.
+/// The three parts of a batch. The first lists keys with their bytes, and the second lists keys
+/// with their files. The third lists key prefixes, each with a folder and a flag for following the
+/// folder's symbolic links.
 type BatchParts<'py> = (
     Vec<(String, Bound<'py, PyBytes>)>,
     Vec<(String, PathBuf)>,

@@ -38,7 +38,8 @@ class Attempt:
         self.key = (self.task, self.number)
         #: The number of the attempt that replaced this one, once it is known.
         self.replaced_by: int | None = None
-        #: The error that kept the last `ask` from learning whether this attempt was replaced.
+        #: If the last call of `ask` could not find out whether this attempt was replaced, this is
+        #: the error that it got.
         self.doubt: BaseException | None = None
         self._clusters: list[Cluster] = []
         self._guesses: dict[tuple[str, str], Guesses] = {}

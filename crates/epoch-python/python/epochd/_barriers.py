@@ -14,7 +14,7 @@ from ._gateway.tools import is_tool_client, raise_tool_barrier
 from ._grant import Grant
 from ._objects.store import ObjectStore
 
-#: The engine and pool classes, each with the method that borrows a connection for a `with` block.
+#: Maps each engine or pool class to its method that borrows a connection for a `with` block.
 _LENDERS = {
     ("sqlalchemy", "Engine"): "connect",
     ("psycopg_pool", "ConnectionPool"): "connection",

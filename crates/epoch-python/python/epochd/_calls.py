@@ -26,8 +26,8 @@ log = logging.getLogger("epochd")
 
 #: Holds the results thread's id under the key "id", once that thread runs.
 _thread: dict[str, int] = {}
-#: Holds this process's `Calls` under the key "own". A dict, because `setdefault` picks one winner
-#: among racing threads without a lock.
+#: Holds this process's `Calls` under the key "own". It is a dict, because `setdefault` lets exactly
+#: one of several racing threads store its value, without a lock.
 _calls: dict[str, Calls] = {}
 
 
@@ -78,7 +78,8 @@ def calls() -> Calls:
     """Returns this process's `Calls`. The first call starts the runtime and the results thread."""
     own = _calls.get("own") or _calls.setdefault("own", Calls())
     if not _thread:
-        # If racing callers start several threads, `_run` ends all but the first at once.
+        # If racing callers start several threads, every thread but the first returns from `_run` at
+        # once.
         start_os_thread(own._run)
     return own
 

@@ -1,4 +1,4 @@
-"""The SQL and the lookup of a LangGraph thread's grant, shared by both checkpointers."""
+"""This module has what both checkpointers share: SQL, and the lookup of a thread's grant."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ COPY_THREAD = "WITH {} SELECT".format(
 #: LangGraph's prune needs this isolation level. It is set first, because a transaction cannot
 #: change its level after the admission's query.
 FOR_PRUNE = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"
-#: How often prune is tried. At REPEATABLE READ, an admission fails if a concurrent write has just
+#: The most tries of a prune. At REPEATABLE READ, an admission fails if a concurrent write has just
 #: committed, and the next try succeeds with a new snapshot.
 PRUNE_TRIES = 10
 
@@ -102,7 +102,7 @@ class ThreadScopes:
         return owned
 
     def protection(self, guard_schema: str) -> tuple[str, tuple[object, ...]]:
-        """The statement that protects the tables, and its values."""
+        """Returns the statement that protects the tables, and its parameters."""
         schema = _native.quoted_schema(_settings.text("guard_schema", guard_schema))
         statement = f"SELECT {schema}.protect(name::regclass, %s) FROM unnest(%s::text[]) name"
         return statement, (self.template, list(TABLES))

@@ -14,8 +14,8 @@ from ._errors import translated
 from ._reply import Reply
 from ._settings import Settings
 
-#: The endpoints of each running `epochd.testing` cluster. All clients use the last entry in place
-#: of their own endpoints.
+#: A list with the endpoints of each running `epochd.testing` cluster. If it is not empty, all
+#: clients use its last entry instead of their own endpoints.
 redirects: list[list[str]] = []
 
 

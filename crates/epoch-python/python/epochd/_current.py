@@ -33,7 +33,7 @@ def current_grant(scope: str | None = None) -> Grant:
 
 
 def current_leases(scope_prefix: str) -> list[Lease]:
-    """The leases of the blocks whose scope begins with `scope_prefix`, the innermost first."""
+    """Returns the enclosing leases whose scope begins with `scope_prefix`, innermost first."""
     leases = (lease for lease, _ in _current.get() if not lease.is_abandoned)
     return [lease for lease in leases if lease.arguments.scope.startswith(scope_prefix)]
 

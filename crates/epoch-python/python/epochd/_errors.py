@@ -9,8 +9,8 @@ from typing import Any
 
 from . import _native
 
-#: The message for an aborted transaction. PostgreSQL answers its COMMIT with a rollback and no
-#: error, so this package has to raise one.
+#: The error message for an aborted transaction. PostgreSQL answers the COMMIT of such a transaction
+#: with a rollback and no error, so this package has to raise the error itself.
 ABORTED = (
     "an error that was caught has aborted the transaction, and nothing of it is stored; let the "
     "error leave the block, or run the statement that may fail in a savepoint"
@@ -86,8 +86,8 @@ class Refused(Error):
 class Superseded(Refused, GrantLost):
     """A guard has seen a later holder. Save the unwritten work elsewhere; do not retry.
 
-    Once a program has made a `Gateway` or called `fence_tools`, a block also raises this error if
-    its grant expires or is revoked. If no guard has refused, `reason` can then be
+    Once a program has created a `Gateway` or called `fence_tools`, a grant's block also raises this
+    error if its grant expires or is revoked. If no guard has refused, `reason` can then be
     `SESSION_EXPIRED`, and `intent_recorded` is false.
     """
 

@@ -18,9 +18,11 @@ from ._errors import UsageError
 from ._lease import Lease
 from ._transactions import Admitted, TransactionIdentity
 
-#: How long the blocking transaction may be idle if the waiting call was started inside it.
+#: How long the blocking transaction may stay idle, if the waiting call was started from code inside
+#: that transaction.
 _IDLE_SECONDS_AROUND = 10.0
-#: How long the blocking transaction may be idle otherwise, when a deadlock is less likely.
+#: How long the blocking transaction may stay idle, if the waiting call was started outside it. A
+#: deadlock is less likely then.
 _IDLE_SECONDS_BESIDE = 30.0
 
 _QUERY_CANCELED = "57014"

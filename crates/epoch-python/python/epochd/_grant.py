@@ -58,7 +58,7 @@ class Grant(GrantRecords):
         self._lease.progress()
 
     def task_intent(self, step: str = "") -> str:
-        """An intent id that all attempts of the task share, so that a retry repeats no effect.
+        """Returns an intent id that all attempts of the task share, so a retry repeats no effect.
 
         Give each effect of the task its own `step`. Otherwise the second effect counts as a replay
         of the first. If attempts can write different content, pass no `payload` with this intent,
@@ -168,7 +168,7 @@ class Grant(GrantRecords):
         expected_revision: int | None = None,
         scope: str | None = None,
     ) -> Any:
-        """A block that begins a transaction, calls `admit`, and commits or rolls back at its end.
+        """Returns a block that begins a transaction, calls `admit`, and commits or rolls back.
 
         Read inside the block whatever the write depends on. If an earlier read made the driver
         begin a transaction, the block continues that transaction. If you began the open
@@ -213,7 +213,7 @@ class Grant(GrantRecords):
     def advance(self, connection: AsyncConnection) -> Coroutine[Any, Any, bool]: ...
 
     def advance(self, connection: object) -> Any:
-        """The barrier: raises the fence without a write, so that no earlier holder writes again.
+        """Performs a barrier: raises the fence without a write, to shut out all earlier holders.
 
         When this returns, the barrier is committed. If a read made the driver begin a transaction,
         that transaction is committed first. In any other open transaction, this raises `UsageError`

@@ -40,7 +40,8 @@ class KeysImported(Exception):  # noqa: N818 - no error
 class Guard(ABC):
     """Runs one grant's guard calls on one connection."""
 
-    #: The last admission's transaction. None for a database that no other connection can reach.
+    #: The transaction of the last admission. It is None if no other connection can reach the
+    #: database.
     identity: TransactionIdentity | None = None
     #: Whether `_admit` may raise `KeysImported`.
     _may_begin_again = False
@@ -229,7 +230,7 @@ class Guard(ABC):
 
     @asynccontextmanager
     async def _all_or_nothing(self, write: Write | None) -> AsyncIterator[None]:
-        """Undoes the transaction unless the guard agrees and the grant is still held.
+        """Undoes the transaction, unless the guard admits it and the grant is still held.
 
         The guard is called even if the grant is known to be lost. Only the guard's refusal reports
         whether the intent took effect, and leaves a record of the late write.

@@ -25,8 +25,9 @@ from ._write import Admission, Write
 #: The lowest schema version (step) of the guard that these calls need. Functions of later steps are
 #: used only where they are installed.
 _VERSION = 6
-#: How often `_remedy` may run for one call: one import of keys, one fresh certificate, and three
-#: answers to a challenge, which can change before it is answered.
+#: The most times that `_remedy` may run for one call. This allows for one import of keys, one fresh
+#: certificate, and three answers to a challenge. Three answers are allowed because the challenge
+#: can change before it is answered.
 _REMEDIES_MAX = 5
 
 _CERTIFICATE = "CAST(:certificate AS text)"
@@ -70,7 +71,7 @@ _FAIL_AT_COMMIT = (
 _HAS_WRITTEN = """SELECT pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL
     OR EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = 'epochd_refused')"""
 
-#: The messages of `NotReady`, by the SQLSTATE with which PostgreSQL fails a call to the guard.
+#: The messages of `NotReady`. The SQLSTATE of the failed call to the guard selects the message.
 _NOT_INSTALLED = "the guard is not installed in schema {schema}; run `epochctl guard install`"
 _CAUSES = {
     "3F000": _NOT_INSTALLED + ", or give connect() the guard_schema that it has",
@@ -97,7 +98,8 @@ class PostgresGuard(Guard):
     #: The trust bundles, if this call has imported them.
     _chain: str | None = None
     _has_renewed = False
-    #: The error of the request to the cluster for an answer to the guard's challenge.
+    #: If the cluster was asked to answer the guard's challenge and that request failed, this is the
+    #: error.
     _unanswered: Error | None = None
     #: Whether the next statement may have to wait for the previous holder's transaction.
     _may_wait = False
@@ -185,8 +187,8 @@ class PostgresGuard(Guard):
             raise
         *row, self._transaction_id, database, backend = answer
         self.identity = TransactionIdentity(database, backend)
-        # Cache the route only if its guard has all optional functions. An older guard is probed on
-        # each call, because it may be upgraded while the grant is held.
+        # Cache this connection or engine only if its guard has all optional functions. An older
+        # guard is probed on each call, because it may be upgraded while the grant is held.
         if self._found is None or all(self._found[0]):
             self.lease.routes.add(route)
         return tuple(row)

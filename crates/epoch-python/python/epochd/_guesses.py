@@ -46,10 +46,10 @@ class Sending:
     call: tuple[str, str] | None
     intent: str
     begun_at: int
-    #: If this try is a retry, the time at which the first try was found unanswered.
+    #: If this try is a retry, this is the time at which the first try turned out to be unanswered.
     unanswered_at: int | None = None
-    #: If this try reuses an earlier call's id, a replay may be that call's result and not this
-    #: call's. This field says which replays to treat that way.
+    #: If this try reuses an earlier call's id, a replay may return the earlier call's result. This
+    #: field says which replays are attributed to the earlier call.
     foreign: Literal["none", "errors", "all"] = "none"
 
     def owns_replay(self, *, is_error: bool) -> bool:
@@ -68,7 +68,8 @@ class Guesses:
         self._ticks = itertools.count()
         #: The task's intent ids that are used up, or may be.
         self._taken: dict[str, int] = {}
-        #: For each call, the tries that may or may not have used up their id, by that id.
+        #: For each call, this holds the tries of which it is unknown whether they used up their
+        #: intent id. They are keyed by that id.
         self._unclear: dict[tuple[str, str], dict[str, Sending]] = {}
         #: The start times of the running calls, except retries. Each may turn out to be a write.
         self._running: set[int] = set()

@@ -182,7 +182,7 @@ class Hold:
 
 
 def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
-    """Ends the lease, and returns the loss that the block had suffered."""
+    """Ends the lease. If the grant was lost during the block, returns the error for that."""
     loss = lease.loss()
     if loss is None and error is not None and is_disconnect(error):
         # A successor may have terminated the connection before this worker noticed the loss, so

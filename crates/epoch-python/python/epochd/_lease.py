@@ -34,11 +34,12 @@ from ._settings import Duration, GrantArguments, seconds
 from ._threads import Caller, caller, refuse_eventlet
 from ._transactions import TransactionIdentity, Transactions
 
-#: How long a call that was started inside a SQLite transaction waits for that transaction, if
-#: another task or thread may end it. The wait is bounded because a deadlock cannot be detected.
+#: If a call was started inside a SQLite transaction that another task or thread may end, the call
+#: waits this long for that transaction. The wait is bounded because a deadlock cannot be detected.
 _NESTED_WAIT_SECONDS = 10.0
 
-#: The leases of this process that have started, and that are not released or kept yet.
+#: The leases of this process that have started, and whose scope has not yet been released or kept
+#: for an open transaction.
 _started: set[Lease] = set()
 
 
@@ -62,7 +63,8 @@ class Lease:
         self.attempt = attempt
         self.cluster = cluster
         self.arguments = arguments
-        #: If this block resumed a kept grant, the transactions that earlier blocks had admitted.
+        #: If this block resumed a grant that was kept for open transactions, this holds the
+        #: transactions that earlier blocks had admitted.
         self.earlier = Transactions()
         #: The error of a gateway call whose outcome is unknown. Once it is set, the gateway refuses
         #: this block's writes.
@@ -75,11 +77,11 @@ class Lease:
         #: The error to raise if the job's attempt has ended while this block still runs.
         self.outlived: GrantLost | None = None
         self.granted = Reply()
-        #: Settled when the cluster has ended the grant, or the lease has ended.
+        #: This reply is settled when the cluster has ended the grant, or the lease has ended.
         self.lost = Reply()
-        #: Settled together with `lost`, and also when a guard refuses the grant.
+        #: This reply is settled together with `lost`, and also when a guard refuses the grant.
         self.over = Reply()
-        #: Settled when the scope is released, or is kept for an open transaction.
+        #: This reply is settled when the scope is released, or is kept for an open transaction.
         self.released = Reply()
         self._process_id = os.getpid()
         self._is_ended = self._is_in_doubt = self._has_left = self._was_kept = False
@@ -120,8 +122,8 @@ class Lease:
             self.attempt.replaced_by = refusal.replaced_by
             raise self.attempt.replacement(refusal) from None
         except ScopeHeld as held:
-            # Replace the cluster's message, which does not know why this process may be keeping the
-            # scope.
+            # Replace the cluster's message, because the cluster does not know why this process may
+            # be keeping the scope.
             is_delayed = held.reason == "LOCK_DELAYED"
             state = "is in its last holder's lock delay" if is_delayed else "has another holder"
             next_step = "try again later, or give more `wait`"
@@ -390,7 +392,7 @@ class Lease:
 
 
 class Lost:
-    """Whether a grant is lost or released. Test it as a bool, or use it as a threading.Event."""
+    """Tells whether a grant is lost or released. Use it as a bool, or as a threading.Event."""
 
     def __init__(self, lease: Lease) -> None:
         self._lease = lease

@@ -1,4 +1,7 @@
-"""One grant in the cluster, which outlasts its block while an admitted transaction is open."""
+"""A session holds one grant in the cluster.
+
+The grant stays held after its `with` block ends, for as long as an admitted transaction is open.
+"""
 
 from __future__ import annotations
 
@@ -22,10 +25,12 @@ from ._transactions import Transactions
 #: How long an interrupt or the interpreter's exit waits for scopes to be released, in seconds.
 #: A scope that is not released by then is freed when its TTL ends.
 RELEASE_SECONDS = 3.0
-#: The first and the longest pause between polls for a transaction's end; the pause doubles each
-#: time. A kept session polls because few drivers report a commit.
+#: The first and the longest pause between polls for a transaction's end. The pause doubles each
+#: time. A session that is kept for an open transaction has to poll, because few drivers report a
+#: commit.
 _POLL_MS_FIRST, POLL_MS_LAST = 2, 50
-#: The delays at which to poll after a driver's hook, which may run just before the commit is sent.
+#: When a driver's hook reports that a transaction is ending, the session polls after each of these
+#: delays. One poll is not enough, because the hook may run just before the commit is sent.
 _HURRY_MS = (0, 1, 2, 4, 8, 16)
 #: A warning is logged if a transaction stays open this long after its block, since it was probably
 #: forgotten.
@@ -120,7 +125,7 @@ class Session:
         return self.kept_since is not None and self.cluster.is_like(cluster)
 
     def hurry(self) -> None:
-        """Makes a kept session poll at once, because one of its transactions is ending."""
+        """Polls at once if the session is kept, because one of its transactions is ending."""
         # The second test skips a forked child's copy of the session, which is not in `_open`.
         if self.kept_since is not None and self in sessions_of(self.arguments.scope):
             for delay_ms in _HURRY_MS:

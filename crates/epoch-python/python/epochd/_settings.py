@@ -1,4 +1,4 @@
-"""Arguments and environment variables, checked and put into the form the native module reads."""
+"""Validates arguments and environment variables, and converts them for the native module."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ class PemFile:
     """A PEM file, which each new connection reads again."""
 
     path: str
-    #: The file's content at `connect`. A forked child starts from this copy, because it may have
-    #: dropped the right to read the file.
+    #: The file's content at the time of `connect`. A forked child starts from this copy, because
+    #: the child may have given up the privileges needed to read the file.
     content: bytes = field(repr=False, compare=False)
 
 

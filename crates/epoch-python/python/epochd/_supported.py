@@ -45,7 +45,7 @@ def unsupported(library: str, cause: str) -> UsageError:
 
 
 def other_references(holder: object, name: str) -> int:
-    """How many references an attribute's value has, apart from that attribute."""
+    """Returns how many references an attribute's value has, apart from that attribute."""
     _require_reference_counts()
     return _count(holder, name) - _count(SimpleNamespace(only=object()), "only")
 

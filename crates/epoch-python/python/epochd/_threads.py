@@ -23,7 +23,7 @@ Caller = Callable[[], object]
 
 
 def _gevent() -> Any:
-    """The gevent package if it has patched this process, else None."""
+    """Returns the gevent package if it has patched this process, and None otherwise."""
     # Use getattr with defaults, because another thread may be in the middle of importing gevent.
     gevent = sys.modules.get("gevent")
     is_patched = getattr(getattr(gevent, "monkey", None), "is_anything_patched", None)

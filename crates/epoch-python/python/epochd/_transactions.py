@@ -10,8 +10,8 @@ from typing import Callable, NamedTuple
 from ._threads import Caller, caller
 
 _numbers = itertools.count()
-#: The number of the latest admission by this thread or task, and by each of its ancestors. A new
-#: task inherits the mapping, which shows inside which transactions the task was started.
+#: Maps this thread or task, and each of its ancestors, to the number of its latest admission. A new
+#: task inherits the mapping, and can tell from it which transactions were open around its start.
 _latest: ContextVar[dict[Caller, int]] = ContextVar("epochd.admissions")
 
 

@@ -81,7 +81,7 @@ class FencedSaver(PostgresSaver):
         scope: str = _SCOPE,
         grant_for: GrantFor | None = None,
     ) -> Iterator[FencedSaver]:
-        """A saver with a connection of its own, for a `with` block."""
+        """Returns a context manager for a saver that has a connection of its own."""
         with PostgresSaver.from_conn_string(conn_string, pipeline=pipeline) as plain:
             yield cls(plain.conn, plain.pipe, serde, scope=scope, grant_for=grant_for)
 
@@ -222,7 +222,7 @@ class AsyncFencedSaver(AsyncPostgresSaver):
         scope: str = _SCOPE,
         grant_for: GrantFor | None = None,
     ) -> AsyncIterator[AsyncFencedSaver]:
-        """A saver with a connection of its own, for an `async with` block."""
+        """Returns an async context manager for a saver that has a connection of its own."""
         async with AsyncPostgresSaver.from_conn_string(conn_string, pipeline=pipeline) as plain:
             yield cls(plain.conn, plain.pipe, serde, scope=scope, grant_for=grant_for)
 

@@ -33,9 +33,10 @@ from ._calls import log
 
 __all__ = ["EpochdPlugin", "attempt_of"]
 
-#: The longest namespace, run id or activity id in a task's name. Three of them fit into the name.
+#: The most bytes of a namespace, run id or activity id within a task's name. With this limit, all
+#: three fit into the name.
 _PART_BYTES_MAX = 256
-#: The last three digits of an attempt's number are Temporal's own attempt count.
+#: The last three digits of an attempt's number hold Temporal's own attempt count.
 _COUNTS = 1000
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 

@@ -35,7 +35,7 @@ class AsyncConnection(Protocol):
 
 
 def kinds_of(value: object) -> set[tuple[str, str]]:
-    """The package and the name of each class that `value` is an instance of."""
+    """Returns the package and the name of each class that `value` is an instance of."""
     return {(kind.__module__.split(".")[0], kind.__name__) for kind in type(value).__mro__}
 
 

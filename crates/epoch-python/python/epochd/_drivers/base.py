@@ -22,9 +22,9 @@ Values = Mapping[str, Any]
 #: A probe that returns whether one particular transaction is still open. Any thread may call it. It
 #: does no I/O, and does not keep a connection alive that the caller has dropped.
 IsOpen = Callable[[], bool]
-#: A probe that returns whether an error has aborted a transaction unnoticed. The caller has noticed
-#: the abort if it has rolled back, or if its commit has failed. This probe follows the same rules
-#: as `IsOpen`.
+#: A probe that returns whether an error has aborted a transaction without the caller noticing. The
+#: abort counts as noticed if the caller has rolled back, or if its commit has failed. This probe
+#: follows the same rules as `IsOpen`.
 HasFailed = Callable[[], bool]
 #: A check before a commit. It returns the error that the commit must raise, or None.
 Veto = Callable[[], Optional[Exception]]
@@ -126,7 +126,7 @@ class Driver(ABC):
         return False
 
     async def interpolator(self) -> Any:
-        """Returns the psycopg connection if it puts parameters into the SQL text, else None."""
+        """Returns the psycopg connection if it writes parameters into the SQL text, else None."""
         return None
 
     async def can_begin(self) -> bool:

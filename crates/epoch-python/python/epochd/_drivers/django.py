@@ -1,6 +1,7 @@
 """Django's connections, on PostgreSQL and SQLite.
 
-Statements run on the driver's own connection, so that Django's query log never has a certificate.
+Statements run on the underlying driver's connection, so that no certificate appears in Django's
+query log.
 """
 
 from __future__ import annotations

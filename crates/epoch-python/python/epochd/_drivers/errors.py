@@ -21,7 +21,7 @@ _LOST = (
 
 
 def diagnose(error: BaseException) -> tuple[str, str | None]:
-    """The SQLSTATE and the DETAIL of a driver's error, also if Django or SQLAlchemy wrapped it."""
+    """Returns a driver error's SQLSTATE and DETAIL, even if Django or SQLAlchemy wrapped it."""
     error = _unwrapped(error)
     if _package(error) == "pg8000" and error.args and isinstance(error.args[0], dict):
         return error.args[0].get("C", ""), error.args[0].get("D")

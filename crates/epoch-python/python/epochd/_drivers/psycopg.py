@@ -22,7 +22,8 @@ from .base import PLACEHOLDER, Driver, HasFailed, IsOpen, Row, Values
 
 # A closed connection has the status UNKNOWN. It counts as idle, and its next statement raises.
 _NO_TRANSACTION = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
-#: For each connection that is inside `Psycopg.transaction`, by id, the driver that entered it.
+#: Maps the id of each connection that is inside `Psycopg.transaction` to the `Driver` that entered
+#: that block.
 _blocks: dict[int, Driver] = {}
 
 

@@ -17,8 +17,8 @@ from .base import Driver, HasFailed, IsOpen, Row, Values, Veto
 from .errors import TRANSACTION_FAILED, is_aborted
 from .sqlite3 import sqlite_autocommits
 
-#: The checks to run before each open transaction commits, and the connections that already have
-#: event listeners.
+#: The first variable holds the checks to run before each open transaction commits. The second holds
+#: the connections that already have event listeners.
 _vetoes: weakref.WeakKeyDictionary[Any, set[Veto]] = weakref.WeakKeyDictionary()
 _listening: weakref.WeakSet[Any] = weakref.WeakSet()
 #: The PostgreSQL transactions that the application commits itself. At the commit, `_abort_of`
@@ -205,7 +205,7 @@ class SqlAlchemy(Driver):
 
 
 def _bind_of(session: Any) -> Any:
-    """The session's default engine or connection, else the only one among its `binds`."""
+    """Returns the session's default engine or connection, or else the only one in `binds`."""
     try:
         return session.get_bind()
     except sqlalchemy.exc.UnboundExecutionError:

@@ -22,8 +22,8 @@ class Sqlite3(Driver):
 
     def __init__(self, connection: Any) -> None:
         self._connection: sqlite3.Connection = connection
-        # The attribute exists from Python 3.12. It is True, False, or -1 if `isolation_level`
-        # decides.
+        # The attribute `autocommit` exists from Python 3.12 on. Its value is True, False or -1. The
+        # value -1 means that `isolation_level` controls transactions.
         self._autocommit = getattr(connection, "autocommit", -1)
 
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
@@ -70,8 +70,8 @@ class Sqlite3(Driver):
             # With autocommit=False, reads are part of the transaction. SQLite itself then refuses a
             # write that follows a stale read, so the scope need not be kept.
             return None
-        # This call raises if the interpreter is not supported. Make it now, because the application
-        # would never see the error if the probe raised it later.
+        # This call raises if the interpreter is not supported. Make the call now, because the
+        # application would never see the error if the probe raised it later.
         _references_if_dropped()
         return _watches.setdefault(id(self._connection), _Watch(self._connection))
 

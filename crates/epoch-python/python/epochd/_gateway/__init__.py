@@ -1,1 +1,4 @@
-"""The worker's side of `epoch-gateway`. A library is imported only when its client is fenced."""
+"""This is the worker's side of `epoch-gateway`.
+
+A third-party library is imported only when one of its clients is fenced.
+"""

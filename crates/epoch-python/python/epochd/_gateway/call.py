@@ -1,4 +1,4 @@
-"""The credentials of a gateway call and the handling of its refusal, for both HTTP and MCP."""
+"""Builds a gateway call's credentials and handles its refusal, for both HTTP and MCP."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from .._errors import CallInDoubt, Error, GrantLost
 from .._lease import Lease
 from .ending import as_superseded
 
-#: How long a barrier is retried by default. This covers an earlier holder's call that runs for a
-#: gateway route's default `timeout`, plus the time to record its outcome.
+#: How long a barrier is retried by default. This is long enough for an earlier holder's call to use
+#: up a gateway route's default `timeout`, and for the gateway to record that call's outcome.
 BARRIER_WAIT_SECONDS = 65
 BARRIER_PAUSE_SECONDS = 0.25
 #: The shortest time-out of one try of a barrier. It is longer than the gateway's default `wait`.
@@ -28,9 +28,9 @@ def credentials(lease: Lease | None, method: str, url: str) -> dict[str, str | i
         values["proof"] = proof
     if lease.loss() is not None or lease.call_in_doubt is not None:
         # This call must not write any more. It is still sent, because only the gateway knows
-        # whether the call is a write, and whether its intent took effect earlier. A gateway that
-        # has not seen the successor yet would forward the write. To force a refusal, the call
-        # expects a revision that the scope cannot have.
+        # whether the call is a write, and whether its intent took effect earlier. But a gateway
+        # that has not seen the successor yet would forward the write. So set an expected revision
+        # that the scope cannot have, which forces a refusal.
         values["expected-revision"] = _REVISION_UNREACHABLE
     return values
 

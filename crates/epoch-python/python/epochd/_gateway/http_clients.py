@@ -26,7 +26,8 @@ from .source import Source, lease_from
 if TYPE_CHECKING:
     import requests
 
-#: The source of the grant for each gateway that a client is fenced for, by origin.
+#: Maps the origin of each gateway that a client is fenced for to the source of the grant that its
+#: requests carry.
 Origins = dict[str, Source]
 
 _CLIENTS = {
@@ -132,7 +133,7 @@ def _view_class(kind: type) -> type:
 
 
 class _Hop:
-    """One request to a gateway, which is resent while an earlier try is still in flight there."""
+    """Sends one request to a gateway, and resends it while an earlier try is in flight there."""
 
     def __init__(self, source: Source, request: Any, body: bytes | None) -> None:
         """`body` is None for a streamed request, which cannot be resent."""
@@ -153,8 +154,8 @@ class _Hop:
         if "idempotent-replayed" not in marks:
             return
         call = f"a {self._request.method} to {origin_of(self._url)}"
-        # Test `epoch-detail`, because `epoch-outcome` is also set on an error that the upstream API
-        # replayed itself.
+        # Check the header `epoch-detail` instead of `epoch-outcome`. The latter is also set on an
+        # error that the upstream API has replayed by itself.
         if "epoch-detail" in marks:
             warn_of_failure(self._lease, call, marks.get("epoch-detail"))
         elif "epoch-guessed" in marks:

@@ -1,4 +1,4 @@
-"""Fenced tool calls and barriers for the `mcp` package, on which every framework builds."""
+"""Fences tool calls and sends barriers with the `mcp` package, which every framework uses."""
 
 from __future__ import annotations
 
@@ -27,9 +27,10 @@ from .tools import ToolSettings, fence_part
 Result = TypeVar("Result")
 
 _BARRIER_TOOL = "epochd/barrier"
-#: A tool call has no URL of its own, so its proof names this one.
+#: A tool call has no URL, so its proof of possession names this fixed URL.
 _PROOF_URL = "https://mcp.invalid/"
-#: The text that the gateway appends to a replayed result's `content`, or error's message.
+#: The text that the gateway appends to the `content` of a replayed result, or to the message of a
+#: replayed error.
 REPLAYED = "REPLAYED: this is the stored result of an earlier call. The tool was not run again."
 _UNANSWERED_CODES = (types.REQUEST_TIMEOUT, types.CONNECTION_CLOSED)
 
@@ -56,7 +57,7 @@ def collected_answers() -> Iterator[list[Answer]]:
 
 @contextmanager
 def awaiting_tasks() -> Iterator[None]:
-    """A block in which tool calls may start MCP tasks.
+    """Returns a block in which tool calls may start MCP tasks.
 
     If the block fails, each call that started a task is recorded as unanswered.
     """
@@ -229,8 +230,8 @@ class FencedClient(Client):
 
     @property
     def session(self) -> ClientSession:
-        # The session is fenced instead of `Client.call_tool`, because one such call can send
-        # several requests, and each needs its own proof.
+        # Fence the session instead of `Client.call_tool`, because one call of that method can send
+        # several requests, and each request needs its own proof.
         return fence_part(self, super().session)
 
     async def call_tool(self, *args: Any, **options: Any) -> types.CallToolResult:

@@ -1,4 +1,4 @@
-"""`fence_tools`, which fences a library's MCP client in place or returns a fenced view of it."""
+"""Defines `fence_tools`, which fences an MCP client in place or returns a fenced view of it."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ def _require_tool_client(server: object) -> tuple[str, str]:
 
 @functools.cache
 def _view_class(fenced: type) -> type:
-    """Returns the class for views. Its slots hold the only state that a view does not share."""
+    """Returns the class for views. A view shares all state except what is in the class's slots."""
     if hasattr(fenced, "_epochd_part"):
         return fenced
     members = {"__module__": fenced.__module__, "__slots__": ("_epochd", "_epochd_part")}

@@ -127,7 +127,7 @@ def _is_running(pid: int) -> bool:
 
 @contextmanager
 def _connect(url: str) -> Iterator[Query]:
-    """A connection in autocommit mode, by whichever driver is installed."""
+    """Opens a connection in autocommit mode, with whichever driver is installed."""
     name = next(filter(find_spec, ("psycopg", "psycopg2", "asyncpg")), None)
     if name is None:
         raise UsageError("no PostgreSQL driver is installed; install psycopg, psycopg2 or asyncpg")

@@ -24,7 +24,7 @@ _DEV = ["dev", "--ephemeral", "--port=0", "--output=json", "--test-control"]
 
 
 def _private_subprocess() -> Any:
-    """A copy of `subprocess` that is not in `sys.modules`.
+    """Returns a copy of `subprocess` that is not in `sys.modules`.
 
     Tests that patch `subprocess` do not affect this copy. A test may call `expire` from its stub of
     `subprocess.run` or `subprocess.Popen`, or while pyfakefs has replaced `os` and `io` in every
@@ -85,7 +85,7 @@ def run_json(program: str, arguments: Sequence[str], variables: Mapping[str, str
 
 
 class DevProcess:
-    """A child process `epochd dev`, which removes its folder and exits when this process ends."""
+    """Runs `epochd dev` as a child, which removes its folder and exits when this process ends."""
 
     def __init__(self, nodes: int) -> None:
         command = [find("epochd"), *_DEV, f"--nodes={nodes}"]
@@ -114,7 +114,7 @@ class DevProcess:
         self.pid = self._process.pid
 
     def ask(self, request: object) -> Any:
-        """Sends a request of `epochd/src/dev/test_control.rs`, and returns the answer."""
+        """Sends a request defined in `epochd/src/dev/test_control.rs`, and returns the answer."""
         with self._lock:
             with contextlib.suppress(BrokenPipeError):
                 cast(IO[bytes], self._process.stdin).write(f"{json.dumps(request)}\n".encode())

@@ -16,8 +16,8 @@ _OF_A_CLUSTER = re.compile(
     r"|EPOCH_(TASK|ATTEMPT|TASK_INTENT)"
 )
 
-#: A stack of environment variables: the developer's own, then those of each redirecting cluster.
-#: The top entry is in force.
+#: A stack of sets of environment variables. The developer's own set is at the bottom, followed by
+#: one set for each test cluster that redirects clients. The top set is in force.
 _layers: list[Mapping[str, str]] = []
 
 
