@@ -83,7 +83,7 @@ impl Consensus {
         }
     }
 
-    /// The id of the entry at `index`, if the log on disk has it.
+    /// Returns the id of the entry at `index`, if the log on disk has it.
     pub fn entry_id(&self, index: u64) -> Option<EntryId> {
         let (_, bytes) = self.log.read(index..index + 1, u64::MAX).ok()?.pop()?;
         Some(entry_id(wire::decode::<LogEntry>(&bytes).ok()?.log_id))

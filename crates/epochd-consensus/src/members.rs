@@ -41,7 +41,7 @@ pub struct ReplicationProgress {
 }
 
 impl Consensus {
-    /// The followers' replication progress, or `None` unless this node leads.
+    /// Returns the followers' replication progress, or `None` unless this node leads.
     pub fn progress(&self) -> Option<ReplicationProgress> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();

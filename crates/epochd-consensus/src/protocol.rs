@@ -277,7 +277,7 @@ impl Protocol {
         self.is_quorum(|voter| self.is_reachable(voter))
     }
 
-    /// The last log id on a peer's disk, according to its last answer.
+    /// Returns the last log id on a peer's disk, according to its last answer.
     pub(crate) fn last_log_id_of(&self, peer: NodeId) -> Option<LogId> {
         self.peers.get(&peer)?.last_log_id
     }

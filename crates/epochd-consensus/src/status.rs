@@ -76,7 +76,7 @@ impl Consensus {
         self.protocol().round_trip_to(peer)
     }
 
-    /// How long a flush usually takes on this node, or on a reachable peer that reports it.
+    /// Returns how long a flush usually takes on this node, or on a reachable peer that reports it.
     pub fn usual_flush_of(&self, node: NodeId) -> Option<Duration> {
         let is_current = node == self.identity.me || self.is_reachable(node);
         self.last_known_flush_of(node).filter(|_| is_current)
@@ -112,7 +112,7 @@ impl Consensus {
         self.protocol().peers_ahead_ms()
     }
 
-    /// Why this node is lost, if its disk was wiped or rolled back.
+    /// Returns why this node is lost, if its disk was wiped or rolled back.
     pub fn own_loss(&self) -> Option<String> {
         self.protocol().rollback.own_loss().map(str::to_owned)
     }
@@ -221,7 +221,7 @@ impl Consensus {
         }
     }
 
-    /// The free space on the disks of this node, or of a reachable peer.
+    /// Returns the free space on the disks of this node, or of a reachable peer.
     pub fn disk_space(&self, node: NodeId) -> Vec<DiskSpace> {
         let is_reachable = self.is_reachable(node);
         let reports = self.peers.reports.lock();
@@ -258,7 +258,7 @@ impl Consensus {
         self.peers.reports.lock().history_findings = findings;
     }
 
-    /// What is wrong with the history of this node, or of a reachable peer.
+    /// Returns what is wrong with the history of this node, or of a reachable peer.
     pub fn history_findings(&self, node: NodeId) -> Vec<HistoryFinding> {
         let is_reachable = self.is_reachable(node);
         let reports = self.peers.reports.lock();
@@ -274,8 +274,8 @@ impl Consensus {
         self.peers.reports.lock().lost_periods = periods;
     }
 
-    /// The cluster rollbacks that each peer reported in its last answer to a ping, however old that
-    /// answer is.
+    /// Returns the cluster rollbacks that each peer reported in its last answer to a ping, however old
+    /// that answer is.
     pub fn lost_periods_of_peers(&self) -> Vec<LostPeriod> {
         let reports = self.peers.reports.lock();
         let answers = reports.answers_since(Duration::ZERO);
@@ -284,7 +284,7 @@ impl Consensus {
             .collect()
     }
 
-    /// The version of this node's binary, or the version in a peer's last answer.
+    /// Returns the version of this node's binary, or the version in a peer's last answer.
     pub fn version_of(&self, node: NodeId) -> Option<String> {
         match node == self.identity.me {
             true => Some(VERSION.to_owned()),
@@ -292,8 +292,8 @@ impl Consensus {
         }
     }
 
-    /// The formats that a node can read, if it has reported them recently. The node need not be a
-    /// member.
+    /// Returns the formats that a node can read, if it has reported them recently. The node need not be
+    /// a member.
     pub fn readable_by(&self, node: NodeId) -> Option<Readable> {
         match node == self.identity.me {
             true => Some(epochd_store::readable()),
@@ -319,7 +319,7 @@ impl Consensus {
         self.peers.reports.lock().is_stalled(follower)
     }
 
-    /// The boot time at which a voter last accepted entries or a snapshot chunk from this node.
+    /// Returns the boot time at which a voter last accepted entries or a snapshot chunk from this node.
     pub fn last_progress(&self) -> Option<Duration> {
         let voters = self.view_now().voters;
         let voters = voters.sets().iter().flatten();
@@ -328,7 +328,7 @@ impl Consensus {
             .max()
     }
 
-    /// The state of this node's own disk, as pings report it.
+    /// Returns the state of this node's own disk, as pings report it.
     pub(crate) fn own_disk(&self) -> Disk {
         if self.own_loss().is_some() {
             Disk::Lost

@@ -36,7 +36,7 @@ pub(crate) struct ApplyResult {
     pub(crate) outcomes: Option<Result<Vec<Outcome>, ForeignLeadership>>,
 }
 
-/// The log id that a follower's log reaches once it has accepted the append.
+/// Returns the log id that a follower's log reaches once it has accepted the append.
 pub(crate) fn last_log_id(request: &AppendRequest) -> Option<LogId> {
     let last = request.entries.last().map(|entry| entry.log_id);
     last.or(request.prev_log_id)

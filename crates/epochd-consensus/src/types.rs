@@ -90,9 +90,9 @@ pub(crate) struct DiskPosition {
 }
 
 impl DiskPosition {
-    /// The part of this position that a node never falls below unless its disk is rolled back. The last
-    /// log id is kept only if that entry is from the leader in the vote. That leader never truncates
-    /// its own entries, but may truncate those of earlier leaders.
+    /// Returns the part of this position that a node never falls below unless its disk is rolled back.
+    /// The last log id is kept only if that entry is from the leader in the vote. That leader never
+    /// truncates its own entries, but may truncate those of earlier leaders.
     pub(crate) fn irrevocable(self) -> Self {
         let last = self.last;
         Self {

@@ -131,7 +131,7 @@ impl ViewChanges {
     }
 }
 
-/// This node's own leadership, won in an election.
+/// Returns this node's own leadership, won in an election.
 pub(crate) fn own_leadership(metrics: &RaftMetrics) -> Option<Leadership> {
     let id = metrics.vote.leader_id();
     let leads = metrics.state == ServerState::Leader

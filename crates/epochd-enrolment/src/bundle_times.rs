@@ -45,7 +45,7 @@ impl BundleTimes {
         }
     }
 
-    /// The terms of a bundle that is issued at `now_s`, in seconds since 1970.
+    /// Returns the terms of a bundle that is issued at `now_s`, in seconds since 1970.
     pub fn terms(self, now_s: u64) -> FirstTerms {
         FirstTerms {
             issued_at_s: now_s,

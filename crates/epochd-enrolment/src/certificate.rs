@@ -103,7 +103,7 @@ impl Certificate {
             .ok_or(IssueError::NoCertificate)
     }
 
-    /// The certificates of a PEM text, up to the first damaged one.
+    /// Returns the certificates of a PEM text, up to the first damaged one.
     pub fn parse_all(text: &str) -> impl Iterator<Item = Self> {
         let blocks = Pem::iter_from_buffer(text.as_bytes()).map_while(Result::ok);
         blocks

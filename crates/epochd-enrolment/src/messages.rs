@@ -91,7 +91,7 @@ impl FromStr for ListedNode {
     }
 }
 
-/// The port, if `address` is one host and a port.
+/// Returns the port, if `address` is one host and a port.
 fn port_of(address: &str) -> Option<NonZeroU16> {
     let (host, port) = address.rsplit_once(':')?;
     let is_one_host = host.parse::<HostName>().is_ok() && !host.contains('*');

@@ -29,7 +29,7 @@ pub fn new_token() -> Result<String, NoRandomness> {
     Ok(TOKEN_PREFIX.to_owned() + &random_text()?)
 }
 
-/// The SHA-256 of a text, in base64url. That is all that a cluster learns of a token.
+/// Returns the SHA-256 of a text, in base64url. That is all that a cluster learns of a token.
 pub fn hash_of(text: &str) -> String {
     URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, text.as_bytes()))
 }

@@ -73,7 +73,7 @@ impl FormingSecret {
         Ok(format!("{SECRET_PREFIX}{}\n", random_text()?))
     }
 
-    /// The ticket that is derived from the secret, and given to the hosts.
+    /// Returns the ticket that is derived from the secret, and given to the hosts.
     pub fn ticket(&self) -> &Ticket {
         &self.ticket
     }

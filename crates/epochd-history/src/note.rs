@@ -155,7 +155,7 @@ impl Note {
         Ok(())
     }
 
-    /// When `witness` cosigned the checkpoint, in seconds since 1970; `None` if it has not.
+    /// Returns when `witness` cosigned the checkpoint, in seconds since 1970; `None` if it has not.
     #[must_use]
     pub fn cosigned_s(&self, witness: &NoteKey) -> Option<u64> {
         self.signatures_of(witness).find_map(|bytes| {

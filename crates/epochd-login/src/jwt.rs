@@ -118,7 +118,7 @@ impl<'a> Jwt<'a> {
         }
     }
 
-    /// The token's lifetime: from the later of `nbf` and `iat`, until `exp`.
+    /// Returns the token's lifetime: from the later of `nbf` and `iat`, until `exp`.
     pub(crate) fn lifetime(&self) -> Result<TokenLifetime, LoginRefusal> {
         let not_before_ms = self.time_ms("nbf")?;
         let issued_ms = self.time_ms("iat")?;
@@ -129,7 +129,7 @@ impl<'a> Jwt<'a> {
         })
     }
 
-    /// A time claim in milliseconds; `None` if the token lacks this claim.
+    /// Returns a time claim in milliseconds, or `None` if the token lacks this claim.
     fn time_ms(&self, claim: &str) -> Result<Option<u64>, LoginRefusal> {
         let Some(seconds) = self.claims.get(claim) else {
             return Ok(None);

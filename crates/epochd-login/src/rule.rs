@@ -132,8 +132,8 @@ fn principal_for(rule: &IdentityRule, claims: &Value) -> Result<Principal, Unfit
     PrincipalTemplate::parse(rule.principal.as_str())?.fill(claims)
 }
 
-/// A rule's sort key; the rule with the lowest key wins. More specific rules come first, so adding
-/// a wider rule changes no running workload's principal.
+/// Returns a rule's sort key; the rule with the lowest key wins. More specific rules come first, so
+/// adding a wider rule changes no running workload's principal.
 fn precedence(rule: &IdentityRule) -> impl Ord + use<> {
     let subject = rule.subject.as_str();
     let fixed_bytes = subject.bytes().filter(|byte| *byte != b'*').count();
@@ -146,7 +146,7 @@ fn is_met(wanted: &ClaimMatch, claims: &Value) -> bool {
     values.any(|value| pattern::matches(wanted.value.as_str(), &value))
 }
 
-/// The items of a list, or else the value itself.
+/// Returns the items of a list, or else the value itself.
 fn each(value: &Value) -> impl Iterator<Item = &Value> {
     value
         .as_array()

@@ -61,7 +61,7 @@ impl WorkloadToken {
         (text.starts_with("ey") || text.starts_with("ew")) && text.contains('.')
     }
 
-    /// The token's login at `now_ms`, according to the state's rules and keys.
+    /// Returns the token's login at `now_ms`, according to the state's rules and keys.
     pub fn login(&self, state: &State, now_ms: u64) -> LoginResult {
         let login = self.result(state)?;
         login.lifetime.check(now_ms)?;
@@ -72,7 +72,8 @@ impl WorkloadToken {
         Ok(login)
     }
 
-    /// The token's login according to the state's rules and keys, without checking its lifetime.
+    /// Returns the token's login according to the state's rules and keys, without checking its
+    /// lifetime.
     pub fn result(&self, state: &State) -> LoginResult {
         let last = self.last.load();
         let version = state.identity_version();

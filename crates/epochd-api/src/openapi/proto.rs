@@ -46,7 +46,7 @@ impl Field {
         self.descriptor.name()
     }
 
-    /// The name of the field's message type; empty for a scalar.
+    /// Returns the name of the field's message type. The name is empty for a scalar field.
     pub(super) fn message(&self) -> &str {
         local(self.descriptor.type_name())
     }

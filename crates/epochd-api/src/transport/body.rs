@@ -29,7 +29,7 @@ impl JsonBody {
         self.0.as_ref().is_ok_and(Bytes::is_empty)
     }
 
-    /// The body as it was sent, or why it could not be read.
+    /// Returns the body as it was sent, or an error that says why it could not be read.
     pub fn bytes(&self) -> Result<&[u8]> {
         self.0.as_deref().map_err(Clone::clone)
     }

@@ -28,7 +28,7 @@ impl Deadline {
         }
     }
 
-    /// The deadline of a client's request, which may have come through a proxy.
+    /// Returns the deadline of a client's request, which may have come through a proxy.
     pub(crate) fn of_client(request: &Request) -> Self {
         Self {
             early_head: EarlyHead::of(request),

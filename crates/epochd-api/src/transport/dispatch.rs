@@ -251,7 +251,7 @@ impl PeerService {
     }
 }
 
-/// The service in a gRPC path, `/<service>/<method>`.
+/// Returns the service in a gRPC path, `/<service>/<method>`.
 fn service_name(request: &Request) -> &str {
     let path = request.uri().path().strip_prefix('/');
     let parts = path.and_then(|path| path.split_once('/'));

@@ -24,7 +24,7 @@ const METRICS: Rpc = Rpc {
     needs: Needs::Verb(Verb::Metrics),
 };
 
-/// The client listener's router: the JSON routes, and the gRPC services in `others`.
+/// Builds the client listener's router. It serves the JSON routes, and the gRPC services in `others`.
 pub(crate) fn client_router(node: &Arc<Node>, others: Routes) -> Router {
     rpcs::json_routes()
         .method_not_allowed_fallback(no_such_method)
@@ -33,7 +33,7 @@ pub(crate) fn client_router(node: &Arc<Node>, others: Routes) -> Router {
         .fallback(no_such_path)
 }
 
-/// The admin listener's router: the metrics, and the web page's routes in `page`.
+/// Builds the admin listener's router. It serves the metrics, and the web page's routes in `page`.
 pub(crate) fn admin_router(node: &Arc<Node>, page: Router<Api>) -> Router {
     Router::new()
         .route(METRICS.name, axum::routing::get(metrics))

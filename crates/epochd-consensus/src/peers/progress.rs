@@ -58,7 +58,7 @@ impl Progress {
         self.with_follower(follower, |progress| progress.error = Some(why));
     }
 
-    /// Why the last send to a follower failed, unless it has made progress since.
+    /// Returns why the last send to a follower failed, unless it has made progress since.
     pub(crate) fn error(&self, follower: NodeId) -> Option<String> {
         self.with_follower(follower, |progress| progress.error.clone())
     }

@@ -137,7 +137,7 @@ impl KnownReports {
         Some(introduced.caught_up? && is_current)
     }
 
-    /// The formats that a peer can read, if it has reported them recently.
+    /// Returns the formats that a peer can read, if it has reported them recently.
     pub(crate) fn readable_by(&self, peer: NodeId) -> Option<Readable> {
         Some(self.recent(peer)?.readable)
     }

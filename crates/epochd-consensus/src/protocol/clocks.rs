@@ -128,7 +128,7 @@ impl Clocks {
         }
     }
 
-    /// How far each peer's clock is ahead of this node's, for peers with a valid reading.
+    /// Returns how far each peer's clock is ahead of this node's, for peers with a valid reading.
     pub(crate) fn ahead_ms(&self, now: Reading) -> BTreeMap<NodeId, i64> {
         let ahead = self.walls(now).map(|(peer, wall)| {
             let ahead_ms = i64::try_from((micros(wall) - micros(now.wall)) / 1_000);
@@ -137,7 +137,7 @@ impl Clocks {
         ahead.collect()
     }
 
-    /// What each peer's clock shows now, for peers with a valid reading.
+    /// Returns what each peer's clock shows now, for peers with a valid reading.
     fn walls(&self, now: Reading) -> impl Iterator<Item = (NodeId, Duration)> {
         let is_valid =
             move |reading: &Reading| now.boot.saturating_sub(reading.boot) <= READING_VALID_FOR;
@@ -174,7 +174,7 @@ impl Clocks {
         }
     }
 
-    /// This clock's agreement with one set of voters, and the median of their clocks.
+    /// Returns this clock's agreement with one set of voters, and the median of their clocks.
     fn compare_with(&self, now: Reading, voters: &BTreeSet<NodeId>) -> (ClockAgreement, Duration) {
         let peers = self.walls(now).filter(|(peer, _)| voters.contains(peer));
         let mut walls: Vec<_> = peers.map(|(_, wall)| wall).chain([now.wall]).collect();
@@ -188,7 +188,7 @@ impl Clocks {
     }
 }
 
-/// How `own` compares with the majority of `walls`, which must be sorted.
+/// Returns how `own` compares with the majority of `walls`, which must be sorted.
 fn agreement(walls: &[Duration], majority: usize, own: Duration) -> ClockAgreement {
     let mut agreement = ClockAgreement::Disagrees;
     for agreeing in walls.windows(majority) {

@@ -32,7 +32,7 @@ impl Links {
 }
 
 impl Protocol {
-    /// The other voters that do not answer this node, or are lost.
+    /// Returns the other voters that do not answer this node, or are lost.
     pub(crate) fn unreached(&self) -> Unreached {
         let voters = self.other_voters().filter(|voter| !self.reaches(*voter));
         Unreached {

@@ -37,7 +37,8 @@ impl Protocol {
         all.max().unwrap_or_default()
     }
 
-    /// The least time that a commit takes: a round trip to the nearest voter, plus the usual flush.
+    /// Returns the least time that a commit takes: a round trip to the nearest voter, plus the usual
+    /// flush.
     pub(crate) fn least_commit_time(&self) -> Duration {
         let round_trips = self
             .reachable_voters()
@@ -46,7 +47,7 @@ impl Protocol {
         round_trips.min().unwrap_or_default() + flush
     }
 
-    /// How long a commit may take: a round trip, and a flush here and on a majority.
+    /// Returns how long a commit may take: a round trip, and a flush here and on a majority.
     pub(super) fn commit_time(&self) -> Duration {
         let own = self.own_flush();
         let others = self
@@ -65,15 +66,16 @@ impl Protocol {
         time_out.saturating_add(self.commit_time().saturating_mul(COMMITS_ALLOWED))
     }
 
-    /// The flush time of the fastest majority that this node can form without the voter `absent`.
+    /// Returns the flush time of the fastest majority that this node can form without the voter
+    /// `absent`.
     pub(crate) fn flush_without(&self, absent: NodeId) -> Option<Duration> {
         self.flush_of_majority(|voter, status| {
             (voter != absent && !status.quiet).then(|| status.flush.unwrap_or(FLUSH_ASSUMED))
         })
     }
 
-    /// The flush time of the fastest majority, among this node and the reachable voters for which
-    /// `flush_of` gives a time.
+    /// Returns the flush time of the fastest majority, among this node and the reachable voters for
+    /// which `flush_of` gives a time.
     fn flush_of_majority(
         &self,
         flush_of: impl Fn(NodeId, &PeerStatus) -> Option<Duration>,

@@ -317,7 +317,7 @@ impl RollbackDetector {
         self.on_verdict();
     }
 
-    /// Why this node itself is lost, if it is. A lost node does not vote, lead or acknowledge.
+    /// Returns why this node itself is lost, if it is. A lost node does not vote, lead or acknowledge.
     pub(crate) fn own_loss(&self) -> Option<&str> {
         self.remembered.own_loss.as_deref()
     }

@@ -35,7 +35,7 @@ impl Samples {
     }
 }
 
-/// The upper median, or zero if there are no times.
+/// Returns the upper median, or zero if there are no times.
 pub(super) fn median(times: impl Iterator<Item = Duration>) -> Duration {
     let mut times: Vec<_> = times.collect();
     times.sort_unstable();

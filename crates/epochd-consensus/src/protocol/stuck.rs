@@ -200,7 +200,7 @@ impl Protocol {
         }
     }
 
-    /// How many leaderships of this node in a row were stuck, or have committed nothing.
+    /// Returns how many leaderships of this node in a row were stuck, or have committed nothing.
     pub(crate) fn failed_leaderships(&self) -> u32 {
         self.stuck.failures
     }

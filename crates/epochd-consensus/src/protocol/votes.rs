@@ -61,7 +61,7 @@ impl Protocol {
         self.campaign = Some(OwnCampaign { leadership, votes });
     }
 
-    /// The votes that count now, with the times of their requests.
+    /// Returns the votes that count now, with the times of their requests.
     fn fresh(&self, votes: &BTreeMap<NodeId, GrantedVote>) -> BTreeMap<NodeId, Duration> {
         let is_fresh = |(voter, vote): &(&NodeId, &GrantedVote)| {
             let mut others = votes.iter().filter(|(other, _)| other != voter);

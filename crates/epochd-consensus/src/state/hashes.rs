@@ -82,7 +82,7 @@ impl StateHashes {
         tables.undecided = false;
     }
 
-    /// This node's latest hashes, for a ping.
+    /// Returns this node's latest hashes, for a ping.
     pub(crate) fn latest(&self) -> Vec<(u64, StateHash)> {
         let tables = self.lock();
         let latest = tables.own.iter().rev().take(HASHES_PER_PING_MAX);

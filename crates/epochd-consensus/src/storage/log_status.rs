@@ -35,7 +35,7 @@ impl LogStatus {
         *self.position.borrow()
     }
 
-    /// The commit index that is safe to announce: no later leader can lack this entry.
+    /// Returns the commit index that is safe to announce: no later leader can lack this entry.
     pub(crate) fn committed(&self) -> Option<LogId> {
         let raft_committed = *self.raft_committed.borrow();
         safe_commit(raft_committed, self.on_disk().last)

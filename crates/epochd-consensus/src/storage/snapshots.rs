@@ -91,7 +91,7 @@ impl SnapshotStore {
         }
     }
 
-    /// The newest snapshot, without its state.
+    /// Returns the newest snapshot, without its state.
     pub(crate) fn newest(&self) -> Option<StoredSnapshot> {
         // The file's hash matched, so the metadata should decode. If it does not, report no snapshot.
         // If the log has been purged, the node then refuses to start.

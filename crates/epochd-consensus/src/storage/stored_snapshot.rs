@@ -31,7 +31,7 @@ impl StoredSnapshot {
         Ok((state, self.applied))
     }
 
-    /// The file's bytes, for sending. Blocks.
+    /// Returns the file's bytes, for sending. Blocks.
     pub fn chunks(&self) -> std::io::Result<Chunks> {
         snapshot::chunks(&*self.fs, &self.file)
     }

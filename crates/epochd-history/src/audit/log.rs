@@ -48,7 +48,7 @@ impl AuditedLog {
         times.is_some_and(|((_, last_ms), replaced_ms)| last_ms > replaced_ms)
     }
 
-    /// How many grants begin in the log's archives, and do not end in them.
+    /// Returns how many grants begin in the log's archives, and do not end in them.
     #[must_use]
     pub fn unended(&self) -> usize {
         self.rules.held_count()

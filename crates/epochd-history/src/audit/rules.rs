@@ -88,7 +88,7 @@ impl Rules {
         self.held.len()
     }
 
-    /// The value that every new epoch must exceed, by the state machine's epoch rule.
+    /// Returns the value that every new epoch must exceed, by the state machine's epoch rule.
     fn floor(&self) -> u64 {
         floor_at(self.time_ms)
     }

@@ -138,8 +138,8 @@ impl RunningArgs {
     }
 }
 
-/// The chosen drills, without duplicates. The flag beside each drill is true if the user gave its name,
-/// and false if only `all` selected it.
+/// Returns the chosen drills, without duplicates. The flag beside each drill is true if the user gave
+/// its name, and false if only `all` selected it.
 fn chosen(names: &[String], on_running: bool) -> CliResult<Vec<(&'static Drill, bool)>> {
     let names = names
         .iter()

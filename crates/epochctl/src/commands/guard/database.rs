@@ -51,7 +51,7 @@ impl DatabaseArgs {
         Some(Path::new(epoch_core::trimmed(&self.database))).filter(|path| path.is_file())
     }
 
-    /// The database's name and its latest refusals, newest first.
+    /// Returns the database's name and its latest refusals, newest first.
     pub(crate) async fn refusals(
         &self,
         cli: &Globals,

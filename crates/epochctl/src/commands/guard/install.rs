@@ -147,7 +147,7 @@ async fn install(cli: &Globals, connection: &mut GuardConnection, args: &Install
     Ok(())
 }
 
-/// The privileges that `set_privileges` is about to revoke, as one text for each role.
+/// Returns the privileges that `set_privileges` is about to revoke, as one text for each role.
 async fn excess_privileges(connection: &mut GuardConnection) -> CliResult<Vec<String>> {
     // Before the guard's migration step 7, the view also lists the harmless privileges SELECT and
     // EXECUTE. That step does not revoke them, so leave them out.

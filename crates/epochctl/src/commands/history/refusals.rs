@@ -69,7 +69,7 @@ macro_rules! recorded {
 }
 
 impl RefusalSources {
-    /// The refusals of all sources, oldest first.
+    /// Returns the refusals of all sources, oldest first.
     pub(super) async fn read(&self, cli: &Globals) -> CliResult<Vec<RecordedRefusal>> {
         let mut all = Vec::new();
         let mut seen = std::collections::BTreeSet::new();

@@ -245,7 +245,8 @@ impl<'a> PeerTrace<'a> {
         }
     }
 
-    /// This node or the third sends an append to the peer, or the peer sends one to this node.
+    /// Sends one append: either from this node or the third node to the peer, or from the peer to this
+    /// node.
     fn append(&mut self) {
         let sender = [ME, ME, PEER, OTHER][self.below(4)];
         let others = self.leaders.keys().rev();
