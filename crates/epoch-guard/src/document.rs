@@ -424,8 +424,8 @@ impl FenceDocument {
         }
     }
 
-    /// A document that represents "no fence". A program of format 3 reads it as a fence below every
-    /// certificate.
+    /// Returns a document that represents "no fence". A program of format 3 reads it as a fence
+    /// below every certificate.
     pub(crate) fn placeholder(scope: &Scope, cluster: ClusterId) -> Self {
         Self {
             format: FORMAT,
@@ -443,7 +443,7 @@ impl FenceDocument {
         self.fence == NO_FENCE
     }
 
-    /// The highest epoch that the scope has seen, and its grant.
+    /// Returns the highest epoch that the scope has seen, and its grant.
     #[must_use]
     pub fn fence(&self) -> Fence {
         let StoredFence {

@@ -20,7 +20,7 @@ pub struct ListedGrant {
 }
 
 impl ListedGrant {
-    /// The cause of the grant's end, or `held` if it has not ended.
+    /// Returns the cause of the grant's end, or `held` if it has not ended.
     pub(crate) fn state(&self) -> &str {
         self.cause.as_deref().unwrap_or("held")
     }

@@ -176,7 +176,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// The task and attempt number, if this request opens a session for a task's attempt.
+    /// Returns the task and attempt number, if this request opens a session for a task's attempt.
     pub(crate) fn attempt(&self) -> Option<TaskAttempt> {
         let Self::Open { task, attempt, .. } = self else {
             return None;

@@ -85,7 +85,7 @@ impl Recording {
         calls(&self.observations)
     }
 
-    /// The time and the epoch of every successful acquire, repeats included.
+    /// Returns the time and the epoch of every successful acquire, repeats included.
     pub fn grants(&self) -> impl Iterator<Item = (u64, Epoch)> {
         self.calls().filter_map(|(at_us, call)| match call.answer {
             Answer::Granted { epoch, .. } => Some((at_us, epoch)),
@@ -103,8 +103,8 @@ impl Recording {
             .unwrap_or(0)
     }
 
-    /// The start and end of each period with a fault. A fault that was never healed lasts to the
-    /// end of the recording.
+    /// Returns the start and end of each period with a fault. A fault that was never healed lasts
+    /// to the end of the recording.
     #[must_use]
     pub fn faults(&self) -> Vec<(u64, u64)> {
         let mut spans = Vec::new();

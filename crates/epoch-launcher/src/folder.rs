@@ -44,7 +44,7 @@ pub fn roll_back(from: &Path, to: &Path) -> Result<()> {
     copy(from, to)
 }
 
-/// The size of a folder that is in use. A file that is deleted meanwhile counts as empty.
+/// Returns the size of a folder that is in use. A file that is deleted meanwhile counts as empty.
 pub fn bytes(folder: &Path) -> Result<u64> {
     let size = |file| fs::metadata(file).map_or(0, |metadata| metadata.len());
     Ok(files(folder)?.into_iter().map(size).sum())

@@ -135,7 +135,7 @@ impl LocalPostgres {
         self.daemon.port()
     }
 
-    /// The server's folder, which contains `data` and the file `log`.
+    /// Returns the server's folder, which contains `data` and the file `log`.
     pub fn path(&self) -> &Path {
         self.daemon.path()
     }

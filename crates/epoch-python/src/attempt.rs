@@ -19,7 +19,7 @@ pub(crate) fn check_attempt(task: &str, attempt: i128) -> Result<(), ErrorDetail
     parse(task, attempt).map(drop)
 }
 
-/// The intent id that all attempts of the task share. `step` may be empty.
+/// Returns the intent id that all attempts of the task share. `step` may be empty.
 #[pyfunction]
 pub(crate) fn task_intent(task: &str, step: &str) -> Result<String, ErrorDetail> {
     let task = Task::parse(task).map_err(ErrorDetail::usage)?;

@@ -88,7 +88,7 @@ fn check_prefix(text: &str) -> Result<(), ErrorDetail> {
     sqlite_format::check_prefix(text).map_err(ErrorDetail::usage)
 }
 
-/// The name of the PostgreSQL guard's schema, as SQL needs it.
+/// Returns the name of the PostgreSQL guard's schema, quoted for SQL where necessary.
 #[pyfunction]
 fn quoted_schema(name: &str) -> Result<String, ErrorDetail> {
     let schema: postgres::Schema = name.parse().map_err(ErrorDetail::usage)?;

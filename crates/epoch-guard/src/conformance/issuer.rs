@@ -57,7 +57,7 @@ impl SuiteIssuer {
         self.root.incarnation()
     }
 
-    /// The incarnation that [`restore`](Self::restore) will begin.
+    /// Returns the incarnation that [`restore`](Self::restore) will begin.
     pub(super) fn next_incarnation(&self) -> Incarnation {
         Incarnation(Uuid::from_u128(self.incarnation().0.as_u128() + 1))
     }

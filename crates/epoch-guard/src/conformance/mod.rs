@@ -114,7 +114,7 @@ impl Suite {
         self.issuer.pin()
     }
 
-    /// The bundle that the resource must have adopted before [`run`](Self::run).
+    /// Returns the bundle that the resource must have adopted before [`run`](Self::run).
     #[must_use]
     pub fn bundle(&self) -> &SignedBundle {
         self.issuer.bundle()

@@ -41,7 +41,7 @@ pub trait Resource: Sync {
     /// Reads what is committed. It must not wait for a paused request.
     fn read(&self, scope: &Scope) -> Result<State, Failure>;
 
-    /// The refusals that the guard has recorded for a scope, the newest first.
+    /// Returns the refusals that the guard has recorded for a scope, the newest first.
     fn refusals(&self, scope: &Scope) -> Result<Vec<KeptRefusal>, Failure>;
 
     /// Tries to change the scope's data or fence without the guard, with an application's rights.

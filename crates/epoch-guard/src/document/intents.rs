@@ -91,7 +91,7 @@ impl OlderIntents {
 }
 
 impl FenceDocument {
-    /// The dates of the intents, which a guard must store beside the JSON.
+    /// Returns the dates of the intents, which a guard must store beside the JSON.
     #[must_use]
     pub fn intent_dates(&self) -> &IntentDates {
         &self.dates
@@ -182,7 +182,7 @@ impl FenceDocument {
         };
     }
 
-    /// How many bytes the older intents take in the stored document.
+    /// Returns how many bytes the older intents take in the stored document.
     pub(crate) fn older_intents_bytes(&self) -> usize {
         serde_json::to_vec(&self.older_intents).map_or(0, |json| json.len())
     }

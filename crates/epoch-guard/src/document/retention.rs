@@ -125,7 +125,7 @@ impl Retention {
         &self.floors
     }
 
-    /// The earliest date of a live intent. Intents with an earlier date have expired.
+    /// Returns the earliest date of a live intent. Intents with an earlier date have expired.
     pub(super) fn oldest_live_s(&self, now_s: u64) -> u64 {
         now_s.saturating_sub(self.intent_age().as_secs())
     }

@@ -334,7 +334,7 @@ impl ObjectGuard {
         sweep::run(self.location.store(), scope, grace).await
     }
 
-    /// The lifetime of intents in this store, and the floors that prunes have left.
+    /// Returns the lifetime of intents in this store, and the floors that prunes have left.
     pub async fn retention(&self) -> Result<Retention, ObjectError> {
         retention::read(self.location.store()).await
     }

@@ -118,7 +118,7 @@ impl DataName {
         })
     }
 
-    /// The upload's path in the subfolder `kind`, which is [`DATA`] or [`REPLACED`].
+    /// Returns the upload's path in the subfolder `kind`, which is [`DATA`] or [`REPLACED`].
     pub(super) fn path(&self, scope: &Scope, kind: &str) -> String {
         format!("{}/{kind}/{self}", stored_name(scope))
     }

@@ -24,7 +24,7 @@ pub(super) enum Source {
 }
 
 impl Source {
-    /// The content's size in bytes. For a stream it is only a hint.
+    /// Returns the content's size in bytes. For a stream it is only a hint.
     pub(super) fn size(&self) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes.len() as u64,

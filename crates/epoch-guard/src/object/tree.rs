@@ -13,8 +13,9 @@ use super::pointer::{Key, Objects};
 
 const DRAFT: &str = ".epochd-";
 
-/// A new name for an unfinished download's file or folder. [`Batch::add_folder`](super::Batch::add_folder)
-/// leaves such names out, because a download that is killed cannot remove its draft.
+/// Returns a new name for an unfinished download's file or folder.
+/// [`Batch::add_folder`](super::Batch::add_folder) leaves such names out, because a download that
+/// is killed cannot remove its draft.
 #[must_use]
 pub fn draft_name() -> String {
     format!("{DRAFT}{}", Uuid::new_v4().simple())

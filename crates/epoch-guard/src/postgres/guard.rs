@@ -37,7 +37,7 @@ struct AdmissionRow {
 }
 
 impl PostgresGuard {
-    /// The guard that is installed in `schema`. The default is `epoch_guard`.
+    /// Returns the guard that is installed in `schema`. The default is `epoch_guard`.
     #[must_use]
     pub fn new(schema: Schema) -> Self {
         Self {

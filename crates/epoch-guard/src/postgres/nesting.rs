@@ -127,8 +127,8 @@ pub(super) async fn refuse_if_nested(
     Ok(())
 }
 
-/// The certificate's payload. Unlike the signed certificate, it is safe to appear in the server's
-/// log.
+/// Returns the certificate's payload. Unlike the signed certificate, it is safe to appear in the
+/// server's log.
 fn payload(certificate: &str) -> Option<&str> {
     certificate.split('.').nth(1)
 }

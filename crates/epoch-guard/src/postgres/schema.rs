@@ -79,7 +79,8 @@ impl Step {
         schema.apply(&self.file.replace(FIRST_CONFIG, FIRST_CONFIG_ANYWHERE))
     }
 
-    /// The step's SQL without `BEGIN` and `COMMIT`, for a caller that has begun a transaction.
+    /// Returns the step's SQL without `BEGIN` and `COMMIT`, for a caller that has begun a
+    /// transaction.
     #[must_use]
     pub fn statements(&self, schema: &Schema) -> String {
         let sql = self.sql(schema);

@@ -277,8 +277,8 @@ impl SqliteGuard {
         Ok(fence::read(connection, scope)?.map(|row| row.fence))
     }
 
-    /// The scope's revision: the number of admitted writes. Read it in the same transaction as the
-    /// content that a write will be based on.
+    /// Returns the scope's revision, which is the number of admitted writes. Read it in the same
+    /// transaction as the content that a write will be based on.
     ///
     /// # Errors
     /// The tables are not installed or damaged, the database is locked, or SQLite fails.

@@ -134,8 +134,8 @@ impl SqliteLedger {
     }
 }
 
-/// How many batches have changed the ledger. The count goes back if a backup is restored. Fails for
-/// a ledger of another version.
+/// Returns how many batches have changed the ledger. The count goes back if a backup is restored.
+/// Fails if the ledger has another version.
 fn commits(connection: &Connection) -> Result<u64, GuardError> {
     let step = "read the ledger's version";
     let sql = "SELECT version, commits FROM main.epoch_ledger";

@@ -127,7 +127,7 @@ impl SqliteGuard {
         }
     }
 
-    /// The lifetime of intents, the rules and the floors. It only reads.
+    /// Returns the lifetime of intents, the rules and the floors. This writes nothing.
     ///
     /// # Errors
     /// The tables are not installed, the database is locked, or SQLite fails.

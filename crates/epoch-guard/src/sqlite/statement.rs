@@ -29,7 +29,7 @@ pub(super) fn query_row<T>(
     row.optional().map_err(GuardError::at(step))
 }
 
-/// A time as SQLite's signed integer. It saturates in the year 292,000,000.
+/// Converts a time to SQLite's signed integer. The result saturates in the year 292,000,000.
 pub(super) fn stored_ms(now_ms: u64) -> i64 {
     i64::try_from(now_ms).unwrap_or(i64::MAX)
 }

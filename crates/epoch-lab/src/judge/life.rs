@@ -163,8 +163,8 @@ impl<'a> Life<'a> {
         self.answers.iter().map(answered).collect()
     }
 
-    /// Each answered or logged grant, with the time at which it was seen. Most grants appear twice:
-    /// once from the answer, and once from the log.
+    /// Returns each answered or logged grant, with the time at which it was seen. Most grants
+    /// appear twice: once from the answer, and once from the log.
     pub(super) fn grants(&self) -> impl Iterator<Item = (&LoggedGrant, u64)> {
         let answered = self
             .answers

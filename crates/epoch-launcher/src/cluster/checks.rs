@@ -64,7 +64,7 @@ impl LocalCluster {
         Ok(serde_json::from_slice(&report)?)
     }
 
-    /// Everything that a node has written to stdout and stderr, over all its starts.
+    /// Returns everything that a node has written to stdout and stderr, over all its starts.
     pub fn raw_log(&self, id: u64) -> Result<String> {
         Ok(fs::read_to_string(self.log_path(id))?)
     }
@@ -82,7 +82,7 @@ impl LocalCluster {
         Ok(lines.filter(|line| line["message"] == message).count())
     }
 
-    /// The first log line whose message contains `part`, or null.
+    /// Returns the first log line whose message contains `part`, or null.
     pub fn log_line(&self, id: u64, part: &str) -> Result<Value> {
         let matches = |line: &Value| {
             line["message"]

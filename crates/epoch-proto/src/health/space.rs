@@ -4,7 +4,7 @@ use super::finding::finding;
 use crate::rough_size;
 use crate::v1::{DiskSpace, Finding, Node, StatusResponse};
 
-/// One finding for each kind of disk, because the nodes' disks tend to fill up together.
+/// Returns one finding for each kind of disk, because the nodes' disks tend to fill up together.
 pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding> {
     let data = nearly_full(status, "data").map(|problem| {
         let action = "free some space or enlarge it: a node exits when its disk is full";

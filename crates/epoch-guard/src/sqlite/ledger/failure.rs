@@ -163,8 +163,8 @@ impl LedgerBatch<'_> {
         query_row(&self.transaction, STEP, sql, params, |row| row.get(0))
     }
 
-    /// What has become of an intent's earlier calls. An expired failure counts until the sweep
-    /// deletes it, because only the sweep checks whether a call still depends on it.
+    /// Returns what has become of an intent's earlier calls. An expired failure counts until the
+    /// sweep deletes it, because only the sweep checks whether a call still depends on it.
     pub fn past(
         &self,
         scope: &str,

@@ -8,7 +8,7 @@ fn write_at(db: &mut TestDatabase, id: &str, now_ms: u64) -> bool {
     db.send(&write).unwrap().replayed
 }
 
-/// The number of recorded intents, which must match the count in the fence row.
+/// Returns the number of recorded intents, which must match the count in the fence row.
 fn intents(db: &TestDatabase) -> u64 {
     let rows = db.numbers("SELECT count(*) FROM epoch_intent");
     assert_eq!(db.numbers("SELECT intents FROM epoch_fence"), rows);

@@ -75,7 +75,7 @@ impl TestDatabase {
         rows.collect::<Result<_, _>>().unwrap()
     }
 
-    /// The epochs of all notes, in the order in which they were written.
+    /// Returns the epochs of all notes, in the order in which they were written.
     fn notes(&self) -> Vec<u64> {
         self.numbers("SELECT epoch FROM note ORDER BY number")
     }

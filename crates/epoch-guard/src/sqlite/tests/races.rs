@@ -11,7 +11,7 @@ fn concurrent_database() -> TestDatabase {
     db
 }
 
-/// The checker: counts the notes that follow a note of a higher epoch in their scope.
+/// Counts the late writes: the notes that follow a note of a higher epoch in the same scope.
 fn late_writes(db: &TestDatabase) -> u64 {
     let query = "SELECT count(*) FROM (SELECT epoch,
         lag(epoch) OVER (PARTITION BY scope ORDER BY number) AS previous FROM note)

@@ -19,7 +19,8 @@ fn read(incarnation: &str) -> Value {
     event(1_900, "history_read", fields)
 }
 
-/// The first line of evidence from the check "history of grants". Empty if the check held.
+/// Returns the first line of evidence from the check "history of grants", or an empty text if the
+/// check passed.
 fn sentence(lines: &[Value]) -> String {
     let check = verdict(&text(lines)).checks.pop().unwrap();
     assert_eq!(check.name, "history of grants");

@@ -61,7 +61,7 @@ class Driver(ABC):
 
     @abstractmethod
     async def watch(self) -> IsOpen | None:
-        """Returns a probe for the open transaction, or None if its end need not be awaited."""
+        """Returns a probe for the open transaction, or None if nothing has to await its end."""
 
     async def watch_failure(self, is_open: IsOpen) -> HasFailed | None:
         """Returns a probe for an abort of the open transaction.

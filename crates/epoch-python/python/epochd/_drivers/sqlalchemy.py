@@ -17,7 +17,7 @@ from .base import Driver, HasFailed, IsOpen, Row, Values, Veto
 from .errors import TRANSACTION_FAILED, is_aborted
 from .sqlite3 import sqlite_autocommits
 
-#: The first variable holds the checks to run before each open transaction commits. The second holds
+#: `_vetoes` holds the checks to run before each open transaction commits. `_listening` holds
 #: the connections that already have event listeners.
 _vetoes: weakref.WeakKeyDictionary[Any, set[Veto]] = weakref.WeakKeyDictionary()
 _listening: weakref.WeakSet[Any] = weakref.WeakSet()
