@@ -138,7 +138,7 @@ impl Error {
         self.kind
     }
 
-    /// The reason of the refusal, or of the last try before the deadline.
+    /// Returns the reason of the refusal, or of the last try before the deadline.
     #[must_use]
     pub fn reason(&self) -> Option<Reason> {
         match self.kind {

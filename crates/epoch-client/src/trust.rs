@@ -123,8 +123,8 @@ impl TrustFollower {
         self.verifier().verify(token, now_ms)
     }
 
-    /// The underlying verifier, for guards and for callers that cannot wait for a fetch. After the
-    /// last clone of the follower is dropped, it gets no new bundles.
+    /// Returns the underlying verifier, for guards and for callers that cannot wait for a fetch.
+    /// After the last clone of the follower is dropped, it gets no new bundles.
     #[must_use]
     pub fn verifier(&self) -> &Arc<CachedVerifier> {
         &self.shared.verifier

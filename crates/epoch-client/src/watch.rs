@@ -109,8 +109,8 @@ impl Watch {
         }
     }
 
-    /// The log position up to which everything has been received, including events of other scopes.
-    /// To resume in another process, use the cursor of the last event that you processed.
+    /// Returns the log position up to which everything has been received, including events of other
+    /// scopes. To resume in another process, use the cursor of the last event that you processed.
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         self.after

@@ -128,7 +128,7 @@ impl CachedVerifier {
             .map(|_always| ())
     }
 
-    /// The current trust, or `None` with a plain key set. Store it after each adoption.
+    /// Returns the current trust, or `None` with a plain key set. Store it after each adoption.
     #[must_use]
     pub fn trust(&self) -> Option<Trust> {
         self.verifier().trust().cloned()

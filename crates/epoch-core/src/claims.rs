@@ -207,8 +207,8 @@ impl Claims {
         &self.audiences
     }
 
-    /// The holder's key (`cnf`), if the session was opened with one. The caller must then prove
-    /// possession of it.
+    /// Returns the holder's key (`cnf`), if the session was opened with one. The caller must then
+    /// prove possession of it.
     #[must_use]
     pub fn confirmation(&self) -> Option<Thumbprint> {
         self.confirmation

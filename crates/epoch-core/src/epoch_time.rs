@@ -6,8 +6,8 @@
 /// The number of epochs per millisecond, which allows 1,024 handovers a millisecond in one scope.
 const EPOCHS_PER_MS: u64 = 1 << 10;
 
-/// The time that `epoch` encodes, in milliseconds since 1970. If the clocks were correct, it is the
-/// time of the grant.
+/// Returns the time that `epoch` encodes, in milliseconds since 1970. If the clocks were correct,
+/// it is the time of the grant.
 pub const fn ms_of(epoch: u64) -> u64 {
     epoch / EPOCHS_PER_MS
 }

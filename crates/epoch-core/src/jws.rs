@@ -65,8 +65,8 @@ impl TextKind {
         encode(format!(r#"{{"alg":"EdDSA","typ":"{typ}","kid":"{kid}"}}"#))
     }
 
-    /// The key id in a decoded header, if the header is canonical. No JSON parser is needed: a key
-    /// id has no character with a meaning in JSON, so it cannot hide another member.
+    /// Returns the key id in a decoded header, if the header is canonical. No JSON parser is
+    /// needed: a key id has no character with a meaning in JSON, so it cannot hide another member.
     fn canonical_key_id(self, header: &[u8]) -> Option<KeyId> {
         let header = std::str::from_utf8(header).ok()?;
         let rest = header.strip_prefix(r#"{"alg":"EdDSA","typ":""#)?;
@@ -377,7 +377,7 @@ mod tests {
         SignedText::parse(TextKind::Certificate, text)
     }
 
-    /// The key id in `header`, and whether the header is canonical.
+    /// Returns the key id in `header`, and whether the header is canonical.
     fn read(header: &str) -> Result<(KeyId, bool), JwsError> {
         key_id(TextKind::Certificate, &encode(header))
     }

@@ -158,7 +158,7 @@ impl RootKey {
         })
     }
 
-    /// The file's content: one line of JSON, with a newline. Keep it secret.
+    /// Returns the file's content: one line of JSON, with a newline. Keep it secret.
     ///
     /// # Errors
     /// The crypto library fails.

@@ -138,7 +138,7 @@ pub(crate) fn with_terms(bundle: &Bundle, change: impl FnOnce(&mut BundleTerms))
     Bundle::new(terms, bundle.keys().to_vec()).unwrap()
 }
 
-/// A first bundle with these keys, as (node, key number).
+/// Builds a first bundle whose keys are given as (node, key number) pairs.
 pub(crate) fn bundle_of(keys: &[(u64, u8)]) -> Bundle {
     Bundle::new(bundle_terms(1), bundle_keys(keys)).unwrap()
 }
@@ -175,7 +175,7 @@ pub(crate) fn holder_key(key_number: u8) -> HolderKey {
     HolderKey::from_seed(&[key_number; 32]).unwrap()
 }
 
-/// A certificate that is bound to a holder's key, and its text.
+/// Builds a certificate that is bound to a holder's key, and its text.
 pub(crate) fn bound_certificate(key: Thumbprint) -> (Certificate, String) {
     let claims = claims(42, "writer-b").with_confirmation(key);
     let text = signing_key(1).sign(&claims).unwrap();

@@ -148,7 +148,7 @@ impl Verifier {
         }
     }
 
-    /// The current trust, or `None` with a plain key set. Store it after each adoption.
+    /// Returns the current trust, or `None` with a plain key set. Store it after each adoption.
     #[must_use]
     pub fn trust(&self) -> Option<&Trust> {
         match &self.source {

@@ -18,7 +18,7 @@ pub(crate) trait Cluster: Send + Sync {
     fn verify<'a>(&'a self, token: &'a str)
     -> BoxFuture<'a, Result<Arc<Certificate>, VerifyError>>;
 
-    /// The reason why no certificate can be verified at present, if there is one.
+    /// Returns the reason why no certificate can be verified at present, if there is one.
     fn missing_trust(&self) -> Option<VerifyError>;
 
     /// Whether the scope is still held under this epoch. The read is linearizable.

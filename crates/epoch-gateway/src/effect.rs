@@ -80,7 +80,7 @@ impl EffectTable {
         Ok(Self(Arc::new(listed)))
     }
 
-    /// The effect of a code, if the rule overrides its default.
+    /// Returns the effect of a code, if the rule overrides its default.
     pub(crate) fn listed(&self, code: &str) -> Option<Effect> {
         self.0.get(code).copied()
     }

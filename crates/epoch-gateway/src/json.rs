@@ -27,7 +27,7 @@ impl<'a> Object<'a> {
         Some(Self(members.collect()))
     }
 
-    /// Returns a member's JSON text. Fails if the object also has the key in another letter case,
+    /// Returns a member's JSON text. Fails if the object has the key in another letter case,
     /// because Go and .NET ignore the case of keys.
     pub(crate) fn member(&self, name: &str) -> Result<Option<&str>> {
         if let Some(other) = self
@@ -45,7 +45,8 @@ impl<'a> Object<'a> {
             .filter(|json| *json != "null"))
     }
 
-    /// The member `name` as an object, which is empty if the member is missing or has another type.
+    /// Returns the member `name` as an object, which is empty if the member is missing or has
+    /// another type.
     pub(crate) fn object(&self, name: &str) -> Result<Object<'_>> {
         let object = self
             .member(name)?

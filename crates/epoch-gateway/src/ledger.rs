@@ -188,7 +188,7 @@ impl Ledger {
         }
     }
 
-    /// A scope's done and failed intents, the newest first.
+    /// Returns a scope's done and failed intents, the newest first.
     pub(crate) async fn intents(&self, scope: Scope, limit: u64) -> Result<Vec<EndedIntent>> {
         match self {
             Self::Sqlite(committer) => {

@@ -35,7 +35,7 @@ impl Refusal {
         }
     }
 
-    /// A refusal whose detail is `cause`, followed by the reason's standard next step.
+    /// Builds a refusal whose detail is `cause`, followed by the reason's standard next step.
     pub(crate) fn because(reason: Reason, cause: impl Display) -> Self {
         Self::new(reason, format!("{cause:#}; {}", reason.next_step()))
     }

@@ -3,7 +3,8 @@
 use crate::http::answer;
 use crate::mcp::result;
 
-/// The answer's code for the [`EffectTable`](crate::effect::EffectTable), if it is an error.
+/// Returns the answer's code for the [`EffectTable`](crate::effect::EffectTable), if it is an
+/// error.
 pub(crate) fn error_code(outcome: &[u8]) -> Option<String> {
     match answer::decode(outcome) {
         Some(answer) if answer.status().is_success() => None,

@@ -167,7 +167,7 @@ pub(super) async fn read_json(body: impl Body<Error: Into<BoxError>>) -> Option<
     serde_json::from_slice(&read.ok()?.to_bytes()).ok()
 }
 
-/// A header value that `Debug` hides, and that HTTP/2 does not index.
+/// Builds a header value that `Debug` hides, and that HTTP/2 does not index.
 fn sensitive(token: String) -> Result<HeaderValue, Error> {
     let malformed = |error| Error::malformed("a call for a certificate", error);
     let mut value = HeaderValue::try_from(token).map_err(malformed)?;

@@ -99,8 +99,8 @@ impl<Of, In> Acquire<Of, In> {
         self
     }
 
-    /// How many nodes sign this grant's certificates, from 1 (the default) to the number of nodes.
-    /// Each checks the grant against its own state first.
+    /// Sets how many nodes sign this grant's certificates, from 1 (the default) to the number of
+    /// nodes. Each checks the grant against its own state first.
     pub fn signatures(mut self, nodes: u32) -> Self {
         self.options.signatures = nodes;
         self

@@ -121,9 +121,9 @@ impl Grant {
         self.shared().id.position
     }
 
-    /// The newest certificate: a compact JWT, or several separated by commas if more signatures
-    /// were requested. It is refreshed after three quarters of its lifetime, and within seconds if
-    /// its signing key is retired. So read it for each use.
+    /// Returns the newest certificate: a compact JWT, or several separated by commas if more
+    /// signatures were requested. It is refreshed after three quarters of its lifetime, and within
+    /// seconds if its signing key is retired. So read it for each use.
     #[must_use]
     pub fn certificate(&self) -> Arc<str> {
         self.shared().token()
@@ -158,7 +158,7 @@ impl Grant {
         self.loss().is_some()
     }
 
-    /// Why the grant is lost, or `None` if it is not known to be. Reads the clock, like
+    /// Returns why the grant is lost, or `None` if it is not known to be. Reads the clock, like
     /// [`Session::loss`].
     #[must_use]
     pub fn loss(&self) -> Option<GrantLoss> {

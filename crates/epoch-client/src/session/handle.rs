@@ -144,10 +144,10 @@ impl Session {
         self.shared().is_stalled()
     }
 
-    /// The session's grants that have no [`Grant`](crate::Grant) handle in this process, as of the
-    /// last keepalive. A grant has no handle if it was transferred to this session, if its acquire
-    /// was dropped, or if the answer to its acquire was lost. [`Session::adopt`] takes such a grant
-    /// over.
+    /// Returns the session's grants that have no [`Grant`](crate::Grant) handle in this process, as
+    /// of the last keepalive. A grant has no handle if it was transferred to this session, if its
+    /// acquire was dropped, or if the answer to its acquire was lost. [`Session::adopt`] takes such
+    /// a grant over.
     #[must_use]
     pub fn unclaimed(&self) -> Vec<Holding> {
         self.shared().registry().unclaimed()

@@ -82,9 +82,9 @@ impl Acquire<Scope, NewSession> {
         self.open().await?.granted().await
     }
 
-    /// The first half of [`send`](Self::send): opens the session, but never waits in the scope's
-    /// queue. Use it if you need the session during the wait, so that you can close the session and
-    /// await the close.
+    /// Does the first half of [`send`](Self::send): it opens the session, but never waits in the
+    /// scope's queue. Use it if you need the session during the wait, so that you can close the
+    /// session and await the close.
     pub async fn open(self) -> Result<PendingGrant, Error> {
         let first = v1::FirstAcquire {
             scope: self.of.as_str().to_owned(),

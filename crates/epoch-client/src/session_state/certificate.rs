@@ -55,8 +55,8 @@ impl CertificateLifetime {
         })
     }
 
-    /// When to refresh the certificate: between 3/4 and 7/8 of its lifetime, and never immediately.
-    /// The random number `draw` picks the point in that range.
+    /// Returns when to refresh the certificate: between 3/4 and 7/8 of its lifetime, and never
+    /// immediately. The random number `draw` picks the point in that range.
     pub(crate) fn refresh_ms(&self, draw: u64) -> u64 {
         let spread = draw % (self.lifetime_ms / 8).max(1);
         let age = (self.lifetime_ms / 4 * 3).saturating_add(spread);

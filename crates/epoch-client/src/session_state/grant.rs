@@ -123,7 +123,8 @@ impl SharedGrant {
         Arc::clone(&lock(&self.certificate).token)
     }
 
-    /// The lifetime of the current certificate, or `None` if the certificate cannot be read.
+    /// Returns the lifetime of the current certificate, or `None` if the certificate cannot be
+    /// read.
     pub(crate) fn certificate_lifetime(&self) -> Option<CertificateLifetime> {
         let certificate = lock(&self.certificate).clone();
         CertificateLifetime::of(&certificate.token, certificate.requested_ms)

@@ -98,7 +98,7 @@ impl KeepalivePace {
         }
     }
 
-    /// The session's first slot after `sent_ms`: at most a quarter of the TTL later.
+    /// Returns the session's first slot after `sent_ms`: at most a quarter of the TTL later.
     pub(crate) fn after(&self, sent_ms: u64) -> u64 {
         let since_slot = sent_ms.saturating_sub(self.phase_ms) % self.period_ms;
         (sent_ms - since_slot).saturating_add(self.period_ms)

@@ -237,7 +237,7 @@ impl FakeNode {
             .insert(TypeId::of::<R>(), replies.to_vec());
     }
 
-    /// The requests of type `R` so far, with their arrival times.
+    /// Returns the requests of type `R` so far, with their arrival times.
     pub(super) fn timed<R: Any + Clone>(&self) -> Vec<(Instant, R)> {
         let script = self.script();
         let requests = script

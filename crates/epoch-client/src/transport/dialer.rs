@@ -58,7 +58,7 @@ impl Dialer {
         })
     }
 
-    /// A new connection, which lives in the current runtime.
+    /// Opens a new connection, which is driven by the current runtime.
     pub(super) async fn dial(&self) -> Result<Connection, Status> {
         // Look the name up outside the node's time-out. The lookup has the host's own time-out,
         // which is longer.

@@ -212,7 +212,7 @@ impl NodePool {
         self.runtime.is_closed()
     }
 
-    /// The node for the next try: the leader, if it is known.
+    /// Returns the node for the next try: the leader, if it is known.
     pub(crate) fn pick(&self) -> Arc<RemoteNode> {
         let route = lock(&self.route.choice);
         let leader = route.leader.as_ref();

@@ -189,7 +189,8 @@ fn without_advice(refusal: &Status) -> String {
     bare.unwrap_or(&text).to_owned()
 }
 
-/// The root cause of a transport failure: the layers above it only say "transport error".
+/// Returns the root cause of a transport failure, because the errors that wrap it only say
+/// "transport error".
 fn root_cause(status: &Status) -> String {
     if tls::is_other_protocol(status) {
         return "something else listens there".to_owned();

@@ -83,7 +83,7 @@ impl Pool {
         })
     }
 
-    /// An idle connection, or a new one to the first host that answers as a primary.
+    /// Returns an idle connection, or a new one to the first host that answers as a primary.
     async fn connection(&self) -> Result<PgConnection> {
         let idle = self.idle.lock().pop();
         if let Some((mut connection, used)) = idle

@@ -91,7 +91,7 @@ impl Message {
     }
 }
 
-/// The id of a server's message, if that is a response. A server's requests have ids too.
+/// Returns the id of a server's message, if that is a response. A server's requests have ids too.
 pub(super) fn response_id(message: &[u8]) -> Option<Value> {
     #[derive(Deserialize)]
     struct Envelope {

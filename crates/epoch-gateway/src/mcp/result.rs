@@ -51,8 +51,9 @@ fn annotated(response: &[u8], keys: &[(&str, Value)]) -> Vec<u8> {
     annotate().unwrap_or_else(|| response.to_vec())
 }
 
-/// The response's code for the [`EffectTable`](crate::effect::EffectTable). It is empty for a
-/// success. A server's own positive code becomes `error`, because it could pass for an HTTP status.
+/// Returns the response's code for the [`EffectTable`](crate::effect::EffectTable). It is empty for
+/// a success. A server's own positive code becomes `error`, because it could pass for an HTTP
+/// status.
 pub(crate) fn failure_code(response: &[u8]) -> String {
     if text_at(response, "result.isError").as_deref() == Some("true") {
         return IS_ERROR.to_owned();

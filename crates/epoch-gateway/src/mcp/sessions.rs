@@ -23,8 +23,8 @@ impl Sessions {
         Some(over.drop_guard())
     }
 
-    /// A token for one open call of the request's session, if there is one. The token is cancelled
-    /// when that call ends.
+    /// Returns a token for one open call of the request's session, if there is one. The token is
+    /// cancelled when that call ends.
     pub(super) fn open_call(&self, headers: &HeaderMap) -> Option<CancellationToken> {
         let session = headers.get(HEADER)?;
         let calls = self.0.lock();

@@ -120,7 +120,7 @@ fn as_failure(response: Bytes) -> Bytes {
     mark().map_or(response, Bytes::from)
 }
 
-/// The response of a call whose task the gateway has cancelled.
+/// Builds the response of a call whose task the gateway has cancelled.
 fn cancelled() -> Bytes {
     let error =
         json!({"code": -32603, "message": "the task was cancelled while it waited for input"});

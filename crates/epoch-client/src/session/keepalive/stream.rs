@@ -160,7 +160,7 @@ impl KeepaliveStreams {
             })
     }
 
-    /// The number of the stream in use, and the time at which it becomes too old.
+    /// Returns the number of the stream in use, and the time at which it becomes too old.
     pub(super) fn expiry(&self) -> Option<(u64, u64)> {
         let current = self.current.as_ref()?;
         Some((current.number, current.opened_ms.saturating_add(AGE_MS_MAX)))

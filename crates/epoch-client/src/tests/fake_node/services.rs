@@ -23,7 +23,7 @@ impl NodeScript {
         }
     }
 
-    /// One page of the session's listing, in which the waits follow the grants.
+    /// Returns one page of the session's listing, in which the waits follow the grants.
     fn page(&self, request: GetSessionRequest) -> v1::SessionState {
         let from: usize = request.page.map_or(0, |page| page.parse().unwrap());
         let grants: Vec<_> = self

@@ -18,7 +18,7 @@ pub(super) struct PemSet<T> {
 }
 
 impl PemSet<PathBuf> {
-    /// The paths are made absolute, because the process may change its directory.
+    /// Stores the paths in absolute form, because the process may change its directory.
     pub(super) fn at(ca: Option<&Path>, certificate: Option<(&Path, &Path)>) -> Self {
         let absolute = |path: &Path| path::absolute(path).unwrap_or_else(|_empty| path.into());
         Self {

@@ -121,7 +121,7 @@ impl Pool {
         }
     }
 
-    /// The connection that was used last, if it has been idle for less than `idle_max`.
+    /// Returns the connection that was used last, if it has been idle for less than `idle_max`.
     async fn reuse(&self, idle_max: Duration) -> Option<Connection> {
         loop {
             let now = uptime();
