@@ -14,10 +14,11 @@ use crate::error::ErrorDetail;
 use crate::per_process::PerProcess;
 use crate::sync::lock;
 
-/// Python's number for a result that it waits for.
+/// A number by which Python identifies a result that it waits for.
 pub(crate) type Ticket = u64;
 
-/// A ticket, whether the call succeeded, and its text or its failure as JSON.
+/// The result of one call: its ticket, whether it succeeded, and either its text or its failure as
+/// JSON.
 type CallResult = (Ticket, bool, String);
 
 /// Results that Python has not collected yet: at most one for each ticket.
@@ -61,8 +62,8 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// The runtime for object stores. It has its own threads, so that no keepalive waits while
-    /// content is hashed.
+    /// Returns the runtime for object stores. It has its own threads, so that no keepalive waits
+    /// while content is hashed.
     pub(crate) fn transfers(&self) -> io::Result<Handle> {
         if let Some(runtime) = self.transfers.get() {
             return Ok(runtime.handle().clone());

@@ -1,4 +1,5 @@
-//! One running call to an object store, whose content Python supplies or consumes chunk by chunk.
+//! Represents one running call to an object store. Python supplies or consumes the call's content
+//! chunk by chunk.
 
 use std::io;
 use std::mem;
@@ -120,8 +121,8 @@ impl ObjectTransfer {
 }
 
 impl StoreEnd {
-    /// The upload's content, as Python supplies it. Only an empty chunk ends the content. If Python
-    /// stops without one, that is an error.
+    /// Returns the upload's content, as Python supplies it. Only an empty chunk ends the content.
+    /// If Python stops without one, that is an error.
     pub(crate) fn into_content(self) -> Content {
         let chunks = stream::unfold(self, |mut end| async move {
             let turn = end.cancelled.run_until_cancelled(end.turns.recv()).await;

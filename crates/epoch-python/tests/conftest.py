@@ -34,7 +34,7 @@ def client() -> Iterator[epochd.Client]:
 
 @pytest.fixture
 def report_id() -> str:
-    """An id for a row of the table `report` that no other test uses."""
+    """Returns an id that no other test uses, for a row of the table `report`."""
     return uuid.uuid4().hex
 
 
@@ -69,7 +69,10 @@ def database_url(admin: psycopg.Connection[Any]) -> str:
 
 @pytest.fixture(scope="session")
 def pooler_url(database_url: str) -> str:
-    """The URL of `database_url`'s database through PgBouncer in transaction mode."""
+    """Returns a URL for the same database as `database_url`.
+
+    It goes through PgBouncer in transaction mode.
+    """
     return _given("EPOCHD_TEST_POOLER_URL")
 
 

@@ -1,4 +1,7 @@
-"""Tests for Django's own runner, in the project that `test_frameworks.py` lays out."""
+"""These tests run under Django's own test runner.
+
+`test_frameworks.py` creates the project for them.
+"""
 
 from __future__ import annotations
 

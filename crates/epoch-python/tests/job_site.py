@@ -1,4 +1,7 @@
-"""The servers for the tests in `jobs/`, which need their own cluster to kill and pause."""
+"""Starts the servers for the tests in `jobs/`.
+
+Those tests need their own cluster, because they kill and pause its nodes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""LangGraph's tables, and workers that call each kind of checkpointer in the same way."""
+"""Sets up LangGraph's tables, and gives all kinds of checkpointer one interface for the tests."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ class SaverWorker:
         return self.call(self.saver, method, *args, **kwargs)
 
     def puts(self, parent: RunnableConfig, text: str, run_id: str = "") -> RunnableConfig:
-        """Saves a checkpoint with a blob of its own, and returns its config."""
+        """Saves a checkpoint with a new blob, and returns its config."""
         checkpoint, versions = empty_checkpoint(), {"notes": text}
         checkpoint["channel_values"]["notes"] = [text]
         checkpoint["channel_versions"].update(versions)

@@ -1,4 +1,4 @@
-"""Real gateways, and the upstreams behind them."""
+"""Starts real gateways, and the upstreams behind them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An aborted transaction never ends as a success, and no transaction waits for itself."""
+"""Tests that an aborted transaction never counts as a success, and none waits for itself."""
 
 from __future__ import annotations
 

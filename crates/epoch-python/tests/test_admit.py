@@ -1,4 +1,7 @@
-"""Guarded writes: the same behaviour with every driver, on PostgreSQL, PgBouncer and SQLite."""
+"""Tests that guarded writes behave the same with every driver.
+
+The tests run on PostgreSQL, PgBouncer and SQLite.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A higher attempt of a task replaces the lower ones. `jobs/` tests this with real job systems."""
+"""Tests that a higher attempt of a task replaces the lower ones.
+
+The tests in `jobs/` do the same with real job systems.
+"""
 
 from __future__ import annotations
 

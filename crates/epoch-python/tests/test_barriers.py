@@ -1,4 +1,4 @@
-"""A barrier is committed when its call returns."""
+"""Tests that a barrier is committed when its call returns."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How the start and the end of a grant's block treat the caller's transactions and connections."""
+"""Tests how entering and leaving a grant's block affect transactions and connections."""
 
 from __future__ import annotations
 

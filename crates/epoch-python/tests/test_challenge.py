@@ -1,4 +1,4 @@
-"""After the database may have lost fences, a holder proves that its grant is current."""
+"""Tests that a holder must prove its grant is current if the database may have lost fences."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ import epochd
 
 @pytest.fixture
 def copy_url(admin: psycopg.Connection[Any], empty_url: str) -> str:
-    """A copy of a guarded database, which cannot know which fences it lacks."""
+    """Copies a guarded database, and returns the copy's URL.
+
+    The guard in the copy cannot know which fences it lacks.
+    """
     with psycopg.connect(empty_url, autocommit=True) as db:
         for step in STEPS:
             db.execute(step.read_bytes())

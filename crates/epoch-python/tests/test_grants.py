@@ -1,4 +1,4 @@
-"""Holding a scope in a blocking program."""
+"""Tests holding a scope in a blocking program."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values are accepted as people type them, and a bad value's error names the cause."""
+"""Tests that values are accepted as people type them, and that errors name the cause."""
 
 from __future__ import annotations
 

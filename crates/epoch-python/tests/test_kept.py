@@ -1,4 +1,4 @@
-"""A scope is kept until the transaction that was admitted under it has ended."""
+"""Tests that a scope stays held until the transaction that was admitted under it has ended."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Only the current holder can change a LangGraph thread, even if the tables are not protected."""
+"""Tests that only the current holder can change a LangGraph thread.
+
+This must hold even if the tables are not protected.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real graphs and LangGraph's own conformance suite, on protected tables."""
+"""Runs real graphs and LangGraph's own conformance suite, on protected tables."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Objects in a folder."""
+"""Tests the object store that keeps its objects in a folder."""
 
 from __future__ import annotations
 

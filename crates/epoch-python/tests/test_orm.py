@@ -1,4 +1,4 @@
-"""After an admission or a barrier, a SQLAlchemy session reads what is stored."""
+"""Tests that a SQLAlchemy session reads the stored data after an admission or a barrier."""
 
 from __future__ import annotations
 

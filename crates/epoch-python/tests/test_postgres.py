@@ -1,4 +1,4 @@
-"""What is particular to PostgreSQL: installation, trust bundles, autocommit and the ORM."""
+"""Tests PostgreSQL's specifics: installation, trust bundles, autocommit and the ORM."""
 
 from __future__ import annotations
 

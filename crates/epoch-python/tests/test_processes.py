@@ -1,4 +1,4 @@
-"""Whole worker processes: stopped, spinning, forked, interrupted, exiting, and very busy."""
+"""Tests worker processes that stop, spin, fork, are interrupted, exit, or are very busy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records, from blocking and from async code."""
+"""Tests records, from blocking and from async code."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is particular to SQLite: protected tables, the write lock, and sqlite3's modes."""
+"""Tests SQLite's specifics: protected tables, the write lock, and sqlite3's modes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Tests intent expiry and forgotten scopes from Python. `epoch-guard` tests the shared SQL."""
+"""Tests intent expiry and forgotten scopes from Python.
+
+The crate `epoch-guard` tests the SQL that both share.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Where the package cannot keep its guarantees, it refuses before it holds or admits anything."""
+"""Tests setups in which the package cannot keep its guarantees.
+
+The package must refuse them before it holds a scope or admits a write.
+"""
 
 from __future__ import annotations
 

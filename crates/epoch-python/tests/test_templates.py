@@ -1,4 +1,4 @@
-"""Scope templates, and what @fenced may decorate."""
+"""Tests scope templates, and which kinds of function @fenced may decorate."""
 
 from __future__ import annotations
 

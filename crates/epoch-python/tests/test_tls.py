@@ -1,4 +1,4 @@
-"""A cluster that serves TLS and demands a client certificate or a token."""
+"""Tests a cluster that serves TLS and demands a client certificate or a token."""
 
 from __future__ import annotations
 

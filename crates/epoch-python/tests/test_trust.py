@@ -1,4 +1,4 @@
-"""Writers carry on when the key that signed their certificate is retired."""
+"""Tests that writers carry on when the key that signed their certificate is retired."""
 
 from __future__ import annotations
 

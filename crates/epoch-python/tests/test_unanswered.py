@@ -1,4 +1,4 @@
-"""If the cluster makes a grant but its answer comes too late, the client releases the grant."""
+"""Tests that the client releases a grant if the cluster's answer with it comes too late."""
 
 from __future__ import annotations
 

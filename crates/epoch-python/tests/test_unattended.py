@@ -1,4 +1,4 @@
-"""Failovers, restores, paused workers, backups and upgrades need no operator's intervention."""
+"""Tests that failovers, restores, paused workers, backups and upgrades need no operator."""
 
 from __future__ import annotations
 

@@ -36,7 +36,10 @@ export function summaryOf(certificate: string): Summary {
   return { certificate, lifetimeMs: (Number(exp) - Number(iat)) * 1000, keys };
 }
 
-/** `trusted` lists the key ids of the newest trust bundle, or is undefined if the bundle could not be fetched. */
+/**
+ * Returns whether a certificate must be renewed. `trusted` lists the key ids of the newest trust bundle, or is
+ * undefined if the bundle could not be fetched.
+ */
 export function needsRenewal({ lifetimeMs, keys }: Summary, ageMs: number, trusted?: unknown[]): boolean {
   // A certificate with several signatures needs renewal as soon as one of its keys is not trusted.
   return ageMs >= lifetimeMs * 0.75 || (trusted !== undefined && keys.some((key) => !trusted.includes(key)));

@@ -23,7 +23,7 @@ export class Cluster {
   readonly pool: Pool;
   readonly certificates: CertificateWatch;
   readonly holder: HolderName;
-  /** Active after a node has refused to open a session and acquire a scope in one call. */
+  /** This fallback becomes active when a node refuses to open a session and acquire a scope in one call. */
   readonly plainOpens = new Fallback();
   readonly #gate = new Gate(CALLS_IN_FLIGHT_MAX);
   #servedMs = 0;

@@ -61,7 +61,7 @@ export function findGrant(scope?: string): Grant | undefined {
   return blocks.getStore()?.find((grant) => scope === undefined || grant.scope === scope);
 }
 
-/** The lease of the innermost block whose scope begins with `scopePrefix`, even if it is lost. */
+/** Returns the lease of the innermost block whose scope begins with `scopePrefix`, even if that lease is lost. */
 export function currentLease(scopePrefix = ''): Lease | undefined {
   const grant = blocks.getStore()?.find(({ scope }) => scope.startsWith(scopePrefix));
   return grant && leaseOf(grant);

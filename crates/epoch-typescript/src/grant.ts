@@ -154,7 +154,10 @@ export class Grant {
     return this.#watch(changeRecord(this.#hold, options));
   }
 
-  /** Releases the scope, or schedules that for the end of the grant's admitted transactions. It never throws. */
+  /**
+   * Releases the scope, or, if admitted transactions are still open, schedules the release for when they have
+   * ended. It never throws.
+   */
   release(): Promise<void> {
     this.#released ??= { loss: this.#hold.loss() };
     return this.#hold.end('at the end of its block, or by release()');

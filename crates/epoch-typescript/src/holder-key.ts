@@ -1,4 +1,4 @@
-// The holder's side of a proof of possession (DPoP, RFC 9449).
+// Implements the holder's side of a proof of possession (DPoP, RFC 9449).
 
 import { Buffer } from 'node:buffer';
 import { createHash, generateKeyPairSync, randomUUID, sign } from 'node:crypto';

@@ -1,4 +1,4 @@
-// The holds of this process that are not closed yet. They are released when the process ends.
+// Tracks this process's `Hold` objects that are not closed yet, and releases their scopes when the process ends.
 
 import process from 'node:process';
 import { nowMs } from './clock.js';

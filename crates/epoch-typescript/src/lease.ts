@@ -18,7 +18,10 @@ export interface Lease {
   readonly guardSchema: string;
   /** A signal that aborts as soon as `loss()` returns an error. */
   readonly signal: AbortSignal;
-  /** A gateway call with an unknown outcome, which stops this block's writes. The block's end throws this error. */
+  /**
+   * Set when a gateway call has an unknown outcome. It stops this block's further writes, and is thrown when the
+   * block ends.
+   */
   callInDoubt: CallInDoubt | undefined;
   /** Set by tests that simulate a late writer. Only a guard's refusal or the block's end then counts as a loss. */
   isUnaware: boolean;

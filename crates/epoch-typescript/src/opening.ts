@@ -1,4 +1,4 @@
-// The call that opens a session, and also acquires the scope if the scope is free.
+// Makes the call that opens a session. The same call also acquires the scope if the scope is free.
 
 import { randomUUID } from 'node:crypto';
 import { replacementOf } from './attempts/replacement.js';

@@ -75,7 +75,7 @@ export interface GrantOptions {
   attempt?: number | undefined;
   /** The grant is kept only while `progress()` is called at least this often. */
   stallLimit?: Duration | undefined;
-  /** How long nobody gets the scope after this worker has died. */
+  /** How long the scope stays blocked for everyone after this worker has died. */
   lockDelay?: Duration | undefined;
   /** Text that `epochctl get` shows. */
   metadata?: string | undefined;

@@ -1,4 +1,4 @@
-// The request ids that order a grant's record writes, so that a late copy of one changes nothing.
+// Chooses the request ids that order a grant's record writes, so that a delayed copy of a write changes nothing.
 //
 // An id is the current time in microseconds, so processes that share a grant need no coordination. If another
 // process has written with a higher id, the cluster permanently refuses the write under its lower id. The

@@ -1,4 +1,5 @@
-// Records: one small value for each scope, which only its current grant can write.
+// Reads and writes records. A record is one small value for a scope, and only the scope's current grant can write
+// it.
 
 import { Buffer } from 'node:buffer';
 import { randomUUID } from 'node:crypto';

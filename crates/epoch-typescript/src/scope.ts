@@ -17,7 +17,7 @@ export function scope(template: string, values: Readonly<Record<string, ScopeVal
     const where = `{${name}} in the scope ${JSON.stringify(template)}`;
     const value = (Object(values) as Record<string, unknown>)[name];
     const spelled = spell(where, value);
-    // The minus sign of a number cannot be mistaken for a separator.
+    // Remove a number's minus sign before the check below, because that sign cannot be mistaken for a separator.
     const unsigned = typeof value === 'string' ? spelled : spelled.replace('-', '');
     if (index < placeholders.length - 1) requireClearEnd(where, unsigned, separator);
     filled += spelled + separator;

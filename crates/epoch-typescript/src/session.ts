@@ -1,4 +1,4 @@
-// One grant in a session of its own, from the open to the close.
+// Manages the session that holds one grant, from opening the session to closing it.
 //
 // Because each grant has its own session, two blocks of one process queue for a scope just as two processes
 // do. Closing the session cancels a wait or releases a grant, at whatever point the caller was interrupted.
@@ -26,7 +26,10 @@ const CAUSES: Record<Loss, string> = {
   denied: 'its keepalives were denied for its TTL: the token has expired, was removed, or has no permission',
   superseded: 'it was revoked, or followed by a higher epoch',
 };
-/** How often an open is sent at most. If its answer is read late, the open is repeated to renew the session. */
+/**
+ * The most times that the request to open a session is sent. If its answer is read late, the request is repeated to
+ * renew the session.
+ */
 const OPENS_MAX = 3;
 /**
  * If the cluster drops a waiting acquire from the queue, the acquire is sent again only if at least this much

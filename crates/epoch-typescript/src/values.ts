@@ -30,7 +30,10 @@ export function durationMs(name: string, value: unknown, leastMs = 0, daysMax = 
   return Math.ceil(ms);
 }
 
-/** Returns NaN for invalid text. A unit is required, because epochctl and Python read a bare number as seconds. */
+/**
+ * Parses a duration into milliseconds, and returns NaN for invalid text. A unit is required, because epochctl and
+ * Python read a bare number as seconds.
+ */
 function parseDuration(value: string): number {
   if (value === '0') return 0;
   let ms = 0;

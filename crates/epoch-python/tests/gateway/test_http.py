@@ -1,4 +1,4 @@
-"""Fenced HTTP clients, and a gateway as a barrier."""
+"""Tests fenced HTTP clients, and raising a barrier at a gateway."""
 
 from __future__ import annotations
 

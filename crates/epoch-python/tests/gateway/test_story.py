@@ -1,4 +1,7 @@
-"""Worker A pauses, B takes over, and A resumes. One mail is sent, and A gets `Superseded`."""
+"""Tests a takeover: worker A pauses, B takes over, and A resumes.
+
+Only one mail must be sent, and A must get `Superseded`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A child of multiprocessing commits after its block, and ends at once."""
+"""A `multiprocessing` child commits after its grant's block has ended, and exits at once."""
 
 import multiprocessing
 import os

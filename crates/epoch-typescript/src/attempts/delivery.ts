@@ -1,4 +1,4 @@
-// What this process knows of one attempt, across all its grants.
+// Tracks what this process knows about one attempt of a job, across all of the attempt's grants.
 
 import type { Cluster } from '../cluster.js';
 import { AttemptReplaced, EpochError, GrantLost } from '../errors.js';

@@ -6,7 +6,7 @@ import { UsageError } from '../errors.js';
 import { checkName, whole } from '../values.js';
 
 const TASK_BYTES_MAX = 1024;
-/** The bytes that remain for a step in an intent id, after the task's digest. */
+/** The longest `step`, in bytes, that fits into an intent id after the task's digest. */
 const STEP_BYTES_MAX = 218;
 /** The longest part of a task's name that is not hashed. Three parts of this length fit in a name. */
 const PART_BYTES_MAX = 256;

@@ -1,4 +1,4 @@
-// One request to a gateway, with its repetitions and redirects.
+// Sends one request to a gateway, repeats it when necessary, and follows its redirects.
 //
 // `fetch` copies unknown headers into a redirect, even to another origin. So this module follows redirects
 // itself, by the rules of the Fetch standard. Each hop gets fresh credentials, or none if it leaves the

@@ -19,8 +19,8 @@ export type Outcome =
   // These two outcomes mean that the call has used up its id.
   | 'written'
   | 'replayed'
-  // These two leave the id unused. `no_effect` is a read, a refusal, or a call that was not done. A `failed`
-  // call may have had an effect.
+  // These two outcomes leave the id unused. `no_effect` stands for a read, a refusal, or a call that was not done.
+  // A `failed` call may have had an effect.
   | 'no_effect'
   | 'failed'
   // These two outcomes are errors for which the gateway has not marked the outcome. Such a call has used up its
@@ -41,8 +41,8 @@ export interface Sending {
   /** Set if this sending is a retry. It is the time at which the first sending ended without an answer. */
   readonly unansweredAt?: number | undefined;
   /**
-   * This sending may have borrowed an earlier call's id. The field says which replayed answers would then be that
-   * earlier call's answers, and not answers to this call.
+   * This sending may have borrowed an earlier call's id, so a replayed answer may belong to that earlier call. This
+   * field says which replayed answers belong to the earlier call: none, only errors, or all.
    */
   readonly foreign: 'none' | 'errors' | 'all';
 }
@@ -51,7 +51,10 @@ export function ownsReplay({ foreign }: Sending, { isError }: { isError: boolean
   return foreign === 'none' || (foreign === 'errors' && !isError);
 }
 
-/** Guesses the ids for the tool calls, or the HTTP requests, of one block or of one attempt in one scope. */
+/**
+ * Guesses intent ids for either tool calls or HTTP requests. One instance serves one grant's block, or all grants
+ * that one attempt has of one scope.
+ */
 export class Guesses {
   #ticks = 0;
   /** The task's ids that are used up, or may be. */

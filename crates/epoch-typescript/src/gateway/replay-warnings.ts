@@ -17,7 +17,10 @@ export function warnOfFailure(lease: Lease | undefined, call: string, detail?: u
   warnOfReplay(lease, call, `the gateway replayed an earlier call's error; ${wayOut}`);
 }
 
-/** `call` must not contain a URL's path or query, or a tool's arguments, because those can hold secrets. */
+/**
+ * Warns that a call was replayed. `call` must not contain a URL's path or query, or a tool's arguments, because
+ * those can hold secrets.
+ */
 function warnOfReplay(lease: Lease | undefined, call: string, cause: string): void {
   const scope = lease ? ` in ${JSON.stringify(lease.scope)}` : '';
   warn(`${call}${scope} was not sent: ${cause}`.replace(/[\p{C}\p{Zl}\p{Zp}]/gu, ' '));

@@ -17,7 +17,10 @@ export interface VercelTool {
 
 const onReplay = new AsyncLocalStorage<() => void>();
 
-/** A JSON-RPC error has no `_meta`, so the notice is its only mark. */
+/**
+ * Returns whether `error` is a replay. A JSON-RPC error has no `_meta`, so only the notice in its message shows
+ * that.
+ */
 export function isReplayedError(error: unknown): boolean {
   return error instanceof Error && error.message.endsWith(NOTICE);
 }

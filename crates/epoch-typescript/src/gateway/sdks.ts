@@ -1,4 +1,4 @@
-// What differs between MCP clients: the official SDK's versions 1 and 2, and Vercel's `@ai-sdk/mcp`.
+// Handles the differences between MCP clients: the official SDK's versions 1 and 2, and Vercel's `@ai-sdk/mcp`.
 //
 // `request` and `transport` are public in the official SDK. In Vercel's they are private, so their shape is checked.
 

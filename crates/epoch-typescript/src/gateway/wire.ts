@@ -1,4 +1,4 @@
-// The headers of a request to a gateway, and its refusals.
+// Builds the headers of a request to a gateway, and parses the gateway's refusals.
 
 import { Buffer } from 'node:buffer';
 import { type EpochError, fromGateway } from '../errors.js';

@@ -1,4 +1,5 @@
-// The sessions of one client and TTL, which share their keepalives and their streams of losses.
+// A link groups the sessions that have the same client and the same TTL. They share their keepalive requests, and
+// the streams on which nodes report lost grants.
 
 import { after, pause } from '../clock.js';
 import { EpochError, Unavailable } from '../errors.js';

@@ -1,4 +1,4 @@
-// One session's keepalives: when the next is due, what it says, and what its answer means.
+// Manages one session's keepalives: it schedules the next keepalive, builds its content, and handles its answer.
 
 import { createHash } from 'node:crypto';
 import { EpochError } from '../errors.js';
@@ -19,7 +19,7 @@ export interface Terms {
    * Until this time, a session that waits for its scope reports progress, so that waiting is not taken for a stall.
    */
   waitEndMs: number;
-  /** The grant, if it came with the session. */
+  /** The session's grant, if the call that opened the session also acquired the scope. */
   held: Held | undefined;
 }
 

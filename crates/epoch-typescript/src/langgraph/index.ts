@@ -59,7 +59,7 @@ export class FencedSaver extends PostgresSaver {
     this.scopes = new ThreadScopes(scope, grantFor);
   }
 
-  /** A saver with a pool of its own, which `end` closes. */
+  /** Creates a saver with its own connection pool. `end` closes that pool. */
   static override fromConnString(connectionString: string, options?: FencedSaverOptions): FencedSaver {
     // The pool drops an idle connection that fails. Without a listener, its `error` event would end the process.
     const pool = new pg.Pool({ connectionString }).on('error', () => undefined);
@@ -175,7 +175,10 @@ function threadOf(config: Config | undefined): unknown {
   return config?.configurable?.thread_id ?? undefined;
 }
 
-/** A pool whose statements and transactions all run within the client's open transaction. */
+/**
+ * Returns a stand-in for a pool. All of its statements and transactions run within the open transaction of
+ * `client`.
+ */
 function poolWithin(client: Promise<pg.PoolClient>): pg.Pool {
   const query = async (sql: string | pg.QueryConfig, values?: unknown[]) =>
     typeof sql === 'string' && /^(BEGIN\b|COMMIT$|ROLLBACK$)/.test(sql) ? undefined : (await client).query(sql, values);

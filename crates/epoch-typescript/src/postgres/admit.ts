@@ -1,4 +1,4 @@
-// Calls to the guard in a transaction that the caller begins and ends.
+// Calls the guard inside a transaction that the caller begins and ends.
 
 import { randomUUID } from 'node:crypto';
 import { EpochError, UsageError } from '../errors.js';

@@ -12,8 +12,8 @@ import type { Write } from './write.js';
 /** The guard's schema version that these calls need. Functions of later versions are used only if installed. */
 const VERSION = 6;
 /**
- * Allows one import of trust bundles, one fresh certificate, and three answers to challenges, since a
- * challenge can change before it is answered.
+ * The most remedies that one call to the guard may try: one import of trust bundles, one fresh certificate, and
+ * three answers to challenges. Several answers are allowed because a challenge can change before it is answered.
  */
 const REMEDIES_MAX = 5;
 /**
@@ -41,7 +41,7 @@ interface Call {
   values: Values;
 }
 
-/** Which optional functions, from schema versions after `VERSION`, the guard has. */
+/** Records which optional functions the guard has. They were added in schema versions after `VERSION`. */
 interface Installed {
   hasChallenges: boolean;
   hasIsVerified: boolean;
@@ -158,7 +158,8 @@ export class Guard {
     try {
       row = await this.#present(write.scope, call);
     } catch (error) {
-      // Forget what the guard has installed: after a restore, the database may have an older version of the guard.
+      // Forget that this guard has `admit_at_once`: after a restore, the database may have an older version of the
+      // guard.
       if (error instanceof NotReady) this.#schemasAtOnce.delete(this.#schema);
       if (this.#refusal) Object.assign(this.#refusal, { intent: write.intent, payload: write.payload });
       if (error instanceof GrantLost) this.#lease.lose(error);

@@ -22,7 +22,10 @@ export const idleLimitsMs = {
    * after which a successor treats a transaction as stalled.
    */
   inside: 5000,
-  /** The limit for any other call, which more likely just runs concurrently with the transaction. */
+  /**
+   * The limit for a call from outside the transaction's block. Such a call is more likely to be merely concurrent
+   * with the transaction, and not deadlocked.
+   */
   beside: 30_000,
 };
 const POLL_MS = 250;
@@ -61,7 +64,7 @@ function openBlocks(): Admitted[] {
   return enclosing.getStore()?.filter(isOpen) ?? [];
 }
 
-/** One call's wait for a connection and for the fence's lock. Construct it in the caller's async context. */
+/** Tracks one call's wait for a connection and for the fence's lock. Construct it in the caller's async context. */
 export class FenceWait {
   readonly #lease: Lease;
   readonly #db: Database | undefined;

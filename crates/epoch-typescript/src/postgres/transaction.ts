@@ -1,4 +1,4 @@
-// Transactions that the package begins and ends.
+// Runs the transactions that the package itself begins and ends.
 
 import { EpochError, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';

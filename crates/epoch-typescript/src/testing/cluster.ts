@@ -1,4 +1,4 @@
-// A test's own cluster, and the faults that a test can cause in it.
+// Starts a private cluster for a test, and lets the test cause faults in it.
 
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,4 +1,5 @@
-// One call: tries on one node after another, with the same ids, within one deadline.
+// Makes one call to the cluster. It tries one node after another, always with the same ids, until the call's
+// deadline.
 //
 // A try that has timed out stays open, and its answer is still accepted. So the call succeeds even if the
 // cluster is slower than the time-out of one try.

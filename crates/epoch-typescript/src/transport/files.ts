@@ -1,4 +1,4 @@
-// Credentials in files, which can be renewed while the client runs.
+// Reads credentials from files. The files can be replaced while the client runs.
 
 import { readFileSync, statSync } from 'node:fs';
 

@@ -1,4 +1,4 @@
-// One HTTP exchange, over the runtime's own sockets or over the user's `fetch`.
+// Performs one HTTP exchange, over the runtime's own sockets or over the user's `fetch`.
 
 import http from 'node:http';
 import https from 'node:https';

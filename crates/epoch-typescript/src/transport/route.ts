@@ -1,4 +1,4 @@
-// How a cluster is reached: plain data, so that the keepalive thread can get a copy.
+// Describes how a cluster is reached. The description is plain data, so that the keepalive thread can get a copy.
 
 import type { Credential } from './files.js';
 

@@ -1,4 +1,4 @@
-// The TLS settings of new connections, from files that can be renewed.
+// Builds the TLS settings for new connections. The files behind them can be replaced while the client runs.
 
 import { checkServerIdentity, createSecureContext, type PeerCertificate, type SecureContext } from 'node:tls';
 import { nowMs } from '../clock.js';
@@ -15,7 +15,10 @@ interface Pems {
 }
 
 interface TlsOptions extends Pems {
-  /** The parsed files. Parsing a system's CA bundle for each connection would take so long that keepalives starve. */
+  /**
+   * The parsed files. They are cached, because parsing a system's CA bundle for each connection would take so long
+   * that keepalives would starve.
+   */
   secureContext: SecureContext;
 }
 

@@ -1,4 +1,4 @@
-// One try of a call, and the classification of its failure.
+// Sends one try of a call, and classifies the failure if the try fails.
 
 import { nowMs } from '../clock.js';
 import { EpochError, fromDetail, Unavailable } from '../errors.js';

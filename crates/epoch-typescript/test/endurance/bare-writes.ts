@@ -11,7 +11,7 @@ export interface Answer {
 
 export const ADMITTED: Answer = { reason: 'ADMITTED', message: '' };
 
-/** `statement` calls the guard's `admit`. */
+/** Runs `statement`, which must call the guard's `admit`, and returns the guard's answer. */
 export async function writeToPostgres(pool: pg.Pool, statement: string, values: unknown[]): Promise<Answer> {
   try {
     await pool.query(statement, values);

@@ -1,5 +1,5 @@
-// One-time jobs through ten retention periods, and then a late write to a scope that the guards have forgotten.
-// EPOCHD_PERIOD_SECONDS is the retention period, and EPOCHD_JOBS_PER_SECOND the rate.
+// This test runs one-time jobs for ten retention periods. It then tries a late write to a scope that the guards
+// have forgotten. EPOCHD_PERIOD_SECONDS is the retention period, and EPOCHD_JOBS_PER_SECOND the rate.
 
 import assert from 'node:assert/strict';
 import { cpSync, rmSync } from 'node:fs';

@@ -1,4 +1,5 @@
-// Jobs on BullMQ with hangs, pauses and redeliveries. EPOCHD_JOBS is their number, and EPOCH_SEED the seed.
+// This test runs jobs on BullMQ with hangs, pauses and redeliveries. EPOCHD_JOBS sets the number of jobs, and
+// EPOCH_SEED sets the random seed.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

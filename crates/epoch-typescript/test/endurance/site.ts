@@ -1,4 +1,5 @@
-// The servers of a long run: three nodes, PostgreSQL, and gateways in front of an upstream that cannot fence.
+// Starts the servers of a long run: three nodes, PostgreSQL, and gateways in front of an upstream that cannot
+// fence.
 
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';

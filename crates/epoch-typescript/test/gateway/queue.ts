@@ -1,4 +1,4 @@
-// Jobs that share a p-queue, which starts each task in the async context of the previous task.
+// Runs jobs that share one p-queue. That library starts each task in the async context of the previous task.
 
 import type { Grant } from 'epochd';
 import PQueue from 'p-queue';

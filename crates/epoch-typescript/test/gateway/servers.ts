@@ -1,4 +1,4 @@
-// Gateways and their upstreams, which stop after the file's tests.
+// Starts gateways and their upstreams, and stops them after the test file's last test.
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';

@@ -1,4 +1,4 @@
-// A real cluster and real gateways, in front of upstreams that cannot fence.
+// Starts a real cluster, and real gateways in front of upstreams that cannot fence.
 
 import { randomUUID } from 'node:crypto';
 import { mkdtempSync, rmSync } from 'node:fs';

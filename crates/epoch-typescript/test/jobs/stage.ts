@@ -1,4 +1,4 @@
-// A cluster, a guarded database, a gateway, and the processes of a test file.
+// Starts what a test file needs: a cluster, a guarded database, a gateway and other processes.
 
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';

@@ -1,4 +1,5 @@
-// LangGraph's own suite, on protected tables and as a role without other rights. It runs in Vitest.
+// Runs LangGraph's own validation suite in Vitest. The tables are protected, and the database role has no other
+// rights.
 
 import { deltaChannelHistoryTests, validate } from '@langchain/langgraph-checkpoint-validation';
 import { connect, type Grant } from 'epochd';

@@ -51,12 +51,12 @@ export async function opened(t: TestContext, driver: string, url = server.url())
   return db;
 }
 
-/** Returns a grant that has ended without the database knowing it. */
+/** Returns a grant that has ended, although the database does not know that yet. */
 export function formerGrant(scope: string): Promise<Grant> {
   return client.withGrant(scope, (g) => g);
 }
 
-/** A grant whose successor has raised the fence. */
+/** Returns an ended grant whose successor has raised the fence. */
 export async function replacedGrant(scope: string, { root }: Pick<Db, 'root'>): Promise<Grant> {
   const old = await formerGrant(scope);
   await client.withGrant(scope, { barriers: [root] }, () => undefined);

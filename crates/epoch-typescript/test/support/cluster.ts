@@ -1,4 +1,4 @@
-// Real nodes on free loopback ports, each a process that a test can stop or kill.
+// Starts real nodes on free loopback ports. Each node is a process that a test can stop or kill.
 
 import { type ChildProcess, execFile, spawn } from 'node:child_process';
 import { randomInt } from 'node:crypto';

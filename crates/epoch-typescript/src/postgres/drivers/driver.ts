@@ -65,7 +65,10 @@ export function firstColumn(rows: readonly object[]): string | undefined {
   return rows[0] && String(Object.values(rows[0])[0]);
 }
 
-/** The error for a driver whose private parts are not as expected. Continuing could let a late write pass. */
+/**
+ * Builds the error for a driver whose internals are not as expected. The package stops in that case, because
+ * continuing could let a late write pass.
+ */
 export function unsupported(driver: string): UsageError {
   return new UsageError(`epochd cannot follow a transaction of this version of ${driver}; use ${SUPPORTED}`);
 }
@@ -112,7 +115,10 @@ export async function whileIdle<T>(connection: object, query: Query, work: () =>
   }
 }
 
-/** Runs `work` in a transaction on an idle connection. Calls `discard` if the transaction may still be open after. */
+/**
+ * Runs `work` in a transaction on an idle connection. Calls `discard` if the transaction may still be open
+ * afterwards.
+ */
 export async function plainTransaction<T>(query: Query, work: () => Promise<T>, discard?: () => void): Promise<T> {
   try {
     await query('BEGIN');

@@ -89,7 +89,10 @@ export function isPlaceholder(query: KyselyQuery): boolean {
   return ON_ACCESS in query;
 }
 
-/** `db` must have no plugins, since they would receive the result of a query that they have not seen. */
+/**
+ * Reaches a transaction's connection by sending a placeholder query through `db`. `db` must have no plugins,
+ * because a plugin would receive the result of a query that it has not seen.
+ */
 export function throughDialect(db: { executeQuery(query: Placeholder): Promise<unknown> }): WithAccess {
   return async (use) => {
     let result: ReturnType<typeof use> | undefined;

@@ -5,7 +5,10 @@
 
 import { UsageError } from '../../errors.js';
 
-/** The key of the method that returns the driver's own handle from a lent one. All copies of the package share it. */
+/**
+ * The key of a method on a lent transaction handle. The method returns the driver's original handle. All copies of
+ * the package share this key.
+ */
 export const ORIGINAL = Symbol.for('epochd.originalHandle');
 
 export class Loan {

@@ -48,8 +48,8 @@ export function ormPool({ example }: Orm, transaction: Driver['transaction']): D
 }
 
 /**
- * The error for `grant.transaction` with an ORM. No ORM has a public way to disable a handle before its
- * transaction ends, which a `Loan` requires.
+ * Builds the error for calling `grant.transaction` with an ORM. That method needs a `Loan`, which must disable a
+ * handle before its transaction ends, and no ORM has a public way to do so.
  */
 export function cannotLend(example: string): UsageError {
   return new UsageError(`grant.transaction() does not take Knex, TypeORM or Sequelize; use ${example}`);

@@ -1,4 +1,4 @@
-// The `tx` that the block of `grant.transaction` gets with postgres.js.
+// Builds the `tx` handle that `grant.transaction` passes to its block when the driver is postgres.js.
 
 import { viewOf } from '../../view.js';
 import { type Loan, ORIGINAL, refuseRelease } from './loan.js';

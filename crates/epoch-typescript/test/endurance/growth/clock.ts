@@ -1,4 +1,4 @@
-// A wall clock for PostgreSQL and the gateways that the test controls.
+// Provides a wall clock that the test can shift. PostgreSQL and the gateways read their time from it.
 
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

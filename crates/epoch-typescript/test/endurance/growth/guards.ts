@@ -1,4 +1,4 @@
-// The PostgreSQL guard, and a gateway on each kind of ledger, behind one interface.
+// Gives one interface to the PostgreSQL guard and to gateways with each kind of ledger.
 
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
