@@ -1,5 +1,5 @@
-//! Name lookups that a slow name server delays only once. Clients, gateways and nodes use these
-//! lookups to connect.
+//! Looks up host names in such a way that a slow name server delays only the first lookup of a
+//! name. Clients, gateways and nodes use these lookups to connect.
 //!
 //! If a host's first name server is silent, the system's resolver asks the second after 5 s, at
 //! every lookup. That is longer than the time-out for connecting, and than many leases. So a lookup
@@ -51,8 +51,8 @@ struct Lookup {
 }
 
 impl Resolver {
-    /// The addresses of `host:port`. The lookup begins with this call, and goes on if the future is
-    /// dropped. It takes as long as the host's settings allow.
+    /// Looks up the addresses of `host:port`. The lookup begins with this call, and goes on if the
+    /// future is dropped. It takes as long as the host's settings allow.
     ///
     /// # Errors
     /// Returns the error of the system's resolver.

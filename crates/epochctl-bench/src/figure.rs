@@ -1,4 +1,4 @@
-//! The kinds of figures, and the values that a shape has measured.
+//! Defines the kinds of figures, and the values that are measured for a shape (one kind of load).
 
 use serde::Serialize;
 
@@ -59,13 +59,14 @@ impl Figure {
 /// One measured value.
 #[derive(Debug, Clone)]
 pub(crate) struct Sample {
-    /// What distinguishes this sample from the others of its shape, such as "16 clients".
+    /// The label that distinguishes this sample from the shape's other samples, such as "16
+    /// clients".
     pub(crate) case: String,
     pub(crate) figure: Figure,
     pub(crate) value: f64,
 }
 
-/// What a shape has found on one system.
+/// The results of running one shape (one kind of load) on one system.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) samples: Vec<Sample>,

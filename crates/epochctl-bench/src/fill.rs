@@ -12,7 +12,7 @@ use crate::system::{Cluster, Connection as _, System};
 
 /// The most scopes that epochd's AcquireMany accepts. An etcd transaction accepts 128.
 const SCOPES_A_CALL: u64 = 64;
-/// Enough concurrent calls to keep the leader busy.
+/// The number of concurrent calls, which is high enough to keep the leader busy.
 const CALLS_IN_FLIGHT: usize = 16;
 /// The number of concurrent clients that fill a cluster with one session for each scope. Each such
 /// scope takes two calls.

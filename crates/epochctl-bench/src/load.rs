@@ -1,4 +1,4 @@
-//! Clients that run in a loop, and what they and the servers did during a window of time.
+//! Runs clients in a loop, and measures the clients and the servers during a window of time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,7 +54,7 @@ fn in_us(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The CPU time of a process and of its children, including children that have ended.
+/// Returns the CPU time of a process and of its children, including children that have ended.
 fn family_cpu_time(pid: u32) -> Result<Duration> {
     // A child that has just ended has no CPU clock. Its time is part of `ended_children_cpu_time`.
     let children: Duration = procfs::children(pid)?.into_iter().flat_map(cpu_time).sum();
@@ -178,8 +178,8 @@ impl Load {
         self.window_of(gauges, duration, 0).await
     }
 
-    /// Like [`window`](Self::window), but continues until `operations` operations have ended, for
-    /// at most [`STRETCH_MAX`] times `duration`.
+    /// Works like [`window`](Self::window), but keeps measuring until the number of finished
+    /// operations reaches `operations`. It measures for at most [`STRETCH_MAX`] times `duration`.
     pub(crate) async fn window_of(
         &mut self,
         gauges: &Gauges,

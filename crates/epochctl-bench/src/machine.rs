@@ -111,15 +111,15 @@ pub(crate) fn flush_time(folder: &Path) -> Result<Duration> {
 pub(crate) struct Device(PathBuf);
 
 impl Device {
-    /// The device that holds `folder`. `None` if the file system names no block device, as with
-    /// tmpfs and overlays.
+    /// Returns the device that holds `folder`. `None` if the file system names no block device, as
+    /// with tmpfs and overlays.
     pub(crate) fn of(folder: &Path) -> Option<Self> {
         let number = stat(folder).ok()?.st_dev;
         let path = format!("/sys/dev/block/{}:{}/stat", major(number), minor(number));
         Some(Self(path.into())).filter(|device| device.written_bytes().is_some())
     }
 
-    /// The bytes that all processes have written to the device since the machine started.
+    /// Returns the bytes that all processes have written to the device since the machine started.
     pub(crate) fn written_bytes(&self) -> Option<u64> {
         written_bytes_in(&fs::read_to_string(&self.0).ok()?)
     }

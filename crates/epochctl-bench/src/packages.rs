@@ -26,7 +26,7 @@ const NODE_WORKER: &str = include_str!("../workers/worker.js");
 /// How many lines of a failed worker's stderr the error includes.
 const LOG_LINES: usize = 30;
 
-/// A language whose worker is a process of its own.
+/// A language whose worker runs in a separate process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Language {
     Python,
@@ -58,7 +58,8 @@ pub struct Packages {
     python: Option<PathBuf>,
     node: Option<PathBuf>,
     node_modules: Option<PathBuf>,
-    /// The languages that work, each with its versions.
+    /// The languages whose worker program runs on this machine, each with the versions that it
+    /// reported.
     pub(crate) found: Vec<(Language, String)>,
 }
 
@@ -109,7 +110,8 @@ impl Packages {
         Ok(String::from_utf8_lossy(&printed).trim().to_owned())
     }
 
-    /// The command that runs the worker, and the folder that has its source.
+    /// Returns the command that runs the worker, and the temporary folder with the worker's source
+    /// file.
     fn command(&self, language: Language, data: &Path) -> Result<(Command, TempDir)> {
         let folder = TempDir::with_prefix_in("epochd-worker-", data)?;
         let (given, default, file, source) = match language {
@@ -155,7 +157,8 @@ impl Packages {
     }
 }
 
-/// A command without this process's settings for epochd and PostgreSQL, which may name real servers.
+/// Builds a command that does not inherit this process's environment variables for epochd and
+/// PostgreSQL, because those variables may name real servers.
 pub(crate) fn isolated(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
@@ -185,7 +188,8 @@ impl Worker {
         self.process.stdin = None;
     }
 
-    /// The worker's next line of output, or `None` after it has exited without an error.
+    /// Returns the worker's next line of output, or `None` after the worker has exited without an
+    /// error.
     pub(crate) async fn next_line(&mut self) -> Result<Option<String>> {
         if let Some(line) = self.lines.next_line().await? {
             return Ok(Some(line));

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-/// The user and system time of all threads that a process has had. This uses the process's CPU
-/// clock, because `/proc` has a resolution of only 10 ms.
+/// Returns the user and system time of all threads that a process has had. This uses the process's
+/// CPU clock, because `/proc` has a resolution of only 10 ms.
 #[cfg(target_os = "linux")]
 pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     use anyhow::Context as _;

@@ -69,7 +69,7 @@ impl<S: System> Probe<S> {
         });
     }
 
-    /// The longest time without a grant, from `from` to the last grant.
+    /// Returns the longest gap without a grant, in the period between `from` and the last grant.
     pub(crate) fn longest_gap(self, from: Duration) -> Duration {
         longest_gap(self.grants, from)
     }

@@ -31,7 +31,7 @@ pub struct Report {
     pub(crate) elapsed_s: u64,
 }
 
-/// One figure of one case, on each system.
+/// One row of the report, which has each system's values for one figure in one case.
 #[derive(Debug, Serialize)]
 struct Row {
     shape: Shape,
@@ -87,13 +87,13 @@ impl Row {
         }
     }
 
-    /// Each system that has this figure, by name.
+    /// Returns the name and the summary of each system that has a value for this figure.
     fn systems(&self) -> impl Iterator<Item = (&'static str, &Summary)> {
         let rivals = Rival::ALL.map(|rival| Some((rival.name(), self.of(rival)?)));
         std::iter::once(("epochd", &self.epochd)).chain(rivals.into_iter().flatten())
     }
 
-    /// The factor by which epochd's figure is better than the rival's.
+    /// Returns the factor by which epochd's figure is better than the rival's.
     fn advantage(&self, rival: Rival) -> Option<f64> {
         match self.figure.better {
             Better::Higher => self.ratio_to(rival),
@@ -102,8 +102,8 @@ impl Row {
         }
     }
 
-    /// The system whose worst repetition is better than the other system's best. A run with one
-    /// repetition shows no spread, so it has no winner.
+    /// Returns the system whose worst repetition is better than the other system's best. A run with
+    /// one repetition shows no spread, so it has no winner.
     fn winner(&self, rival: Rival) -> Option<&'static str> {
         let other = self.of(rival).filter(|summary| summary.values.len() > 1)?;
         let overlap = self.epochd.min <= other.max && other.min <= self.epochd.max;
@@ -122,9 +122,9 @@ fn ratio(epochd: &Summary, rival: Option<&Summary>) -> Option<f64> {
     (epochd > 0.0 && rival > 0.0).then(|| epochd / rival)
 }
 
-/// The lowest and highest ratio of epochd to the rival. Each ratio is taken within one repetition,
-/// where both systems ran at nearly the same time. The ratio of the medians always lies in this
-/// range.
+/// Returns the lowest and highest ratio of epochd to the rival. Each ratio is taken within one
+/// repetition, where both systems ran at nearly the same time. The ratio of the medians always lies
+/// in this range.
 fn ratio_range(epochd: &Summary, rival: Option<&Summary>) -> Option<[f64; 2]> {
     let rival = rival.filter(|rival| rival.values.len() == epochd.values.len())?;
     let pairs = epochd.values.iter().zip(&rival.values);
@@ -198,7 +198,7 @@ impl Report {
         self.results.iter().filter(move |row| row.shape == shape)
     }
 
-    /// The rows of the headline figures that were measured on the rival too.
+    /// Returns the rows of the headline figures that were measured on the rival too.
     fn comparisons(&self, rival: Rival) -> Vec<&Row> {
         let mut rows = Vec::new();
         for shape in self.shapes() {
@@ -212,7 +212,7 @@ impl Report {
     }
 }
 
-/// Each item once, in the order of first appearance.
+/// Returns the items without duplicates, in the order of their first appearance.
 fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut seen = Vec::new();
     for item in items {

@@ -92,7 +92,7 @@ fn fail(shape: Shape, system: &str, error: &Error, settings: &Settings, report: 
 }
 
 /// Starts a cluster as the shapes do, and asks whether it keeps a history of grants. An epochd
-/// below format 3 keeps none, and is measured with a warning.
+/// whose storage format is below 3 keeps no history. It is still measured, but with a warning.
 async fn check_history(settings: &Settings, report: &mut Report) -> Result<()> {
     let cluster = Cluster::<Epochd>::start(settings).await?;
     let status = cluster.client().await?.0.status().await?;

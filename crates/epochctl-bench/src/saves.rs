@@ -1,5 +1,5 @@
-//! Counting the snapshots and state caches that the nodes finish writing, by their metrics. The metrics
-//! and the report call a state cache a checkpoint.
+//! Reads the nodes' metrics to count the snapshots and state caches that the nodes finish writing.
+//! The metrics and the report call a state cache a checkpoint.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -6,8 +6,8 @@ const SCOPE_BYTES: usize = 64;
 
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// A new scope of 64 bytes. Like names made of ids and hashes, the scopes are spread over the whole
-/// key space and compress badly.
+/// Returns a new scope name of 64 bytes. Like names made of ids and hashes, the scopes are spread
+/// over the whole key space and compress badly.
 pub(crate) fn fresh() -> String {
     fresh_under("bench/")
 }

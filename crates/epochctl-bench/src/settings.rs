@@ -25,7 +25,8 @@ pub struct Settings {
     pub shapes: Vec<Shape>,
     /// Chooses the shorter defaults.
     pub quick: bool,
-    /// Runs only the shapes and cases that the scorecard needs, and all cases of `job`.
+    /// If true, the run is limited to the shapes and cases that the scorecard needs. The exception
+    /// is the shape named `job`, which still runs all of its cases.
     pub scorecard: bool,
     /// The numbers of clients to measure. If this is empty, each shape uses its own default.
     pub clients: Vec<usize>,
@@ -47,7 +48,7 @@ pub struct Settings {
     pub data: PathBuf,
     /// The program `epochd`.
     pub epochd: PathBuf,
-    /// The `epochctl` that installs the guard for `job`.
+    /// The program `epochctl`, which installs the guard for the shape named `job`.
     pub epochctl: PathBuf,
     /// The packages that the Python and TypeScript rows use.
     pub packages: Packages,
@@ -86,8 +87,8 @@ impl Settings {
         rising(&self.clients, default)
     }
 
-    /// The highest number of clients that was given, or `default`. For shapes that measure only one
-    /// number of clients.
+    /// Returns the highest number of clients that the user gave, or else `default`. Shapes that
+    /// measure only one number of clients use this.
     pub(crate) fn most_clients_or(&self, default: usize) -> usize {
         self.clients.iter().copied().max().unwrap_or(default)
     }
@@ -122,7 +123,8 @@ impl Settings {
     }
 }
 
-/// The command that delays each flush. strace detaches itself, so the servers keep their process ids.
+/// Returns the strace command that delays each flush. strace detaches itself, so the servers keep
+/// their process ids.
 ///
 /// strace interrupts a new thread at every system call, until the thread makes one of the traced
 /// calls. If only `fdatasync` were traced, a thread that never flushes would stay slow. So the

@@ -43,8 +43,8 @@ impl Shape {
         }
     }
 
-    /// Runs the shape once on the system `S`. `S` must be epochd for `job`, and for every shape
-    /// that does not [run on etcd](Self::runs_on_etcd).
+    /// Runs the shape once on the system `S`. `S` must be epochd for the shape `job`, and for every
+    /// shape that does not [run on etcd](Self::runs_on_etcd).
     pub(crate) async fn measure<S: System>(self, settings: &Settings) -> Result<Findings> {
         match self {
             Self::Job => Box::pin(job::measure(None, settings)).await,

@@ -1,4 +1,4 @@
-//! The median of repetitions, and numbers as text.
+//! Computes the median of a measurement's repetitions, and formats numbers as text.
 
 use serde::Serialize;
 
@@ -28,7 +28,7 @@ impl Summary {
         })
     }
 
-    /// The median, with the range if there is one.
+    /// Formats the median, followed by the range if there is one.
     pub(crate) fn text(&self) -> String {
         let [median, min, max] = [self.median, self.min, self.max].map(rounded);
         match min == max {

@@ -1,4 +1,5 @@
-//! A system under test: its processes, and its calls in epochd's terms.
+//! Defines the traits of a system under test: how its processes are run, and its calls, which are
+//! named after epochd's calls.
 //!
 //! Architecture invariant: every call checks its answer, so a refusal is never counted as an
 //! operation.
@@ -56,7 +57,7 @@ pub(crate) trait System: Sized {
 /// A scope that is held.
 #[derive(Debug)]
 pub(crate) struct Held {
-    /// What a release names: the scope, or the key that etcd made for a lock.
+    /// The key that a release must name. It is the scope, or the key that etcd made for a lock.
     pub(crate) key: Vec<u8>,
     /// The epoch, or etcd's revision.
     pub(crate) epoch: u64,

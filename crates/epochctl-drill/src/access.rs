@@ -14,7 +14,8 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// A client with the default deadline, which begins with the endpoint at index `first`.
+    /// Returns a client with the default deadline. The client first tries the endpoint at index
+    /// `first`.
     pub(crate) fn client(&self, first: usize) -> Result<Client> {
         let endpoints = self.endpoints.iter().cycle().skip(first);
         let options = Options {

@@ -1,4 +1,5 @@
-//! A well-behaved client: the client library with its default deadline. Every call is recorded.
+//! Makes and records calls as a well-behaved client: it uses the client library with its default
+//! deadline.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,7 +49,7 @@ pub(crate) struct HeldGrant {
     pub(crate) certificate: String,
 }
 
-/// The reason, if the error is a cluster's refusal.
+/// If `error` is a refusal by the cluster, returns the refusal's reason.
 pub(crate) fn refusal(error: &anyhow::Error) -> Option<Reason> {
     match error.downcast_ref::<Error>()?.kind() {
         ErrorKind::Refused(reason) => Some(reason),

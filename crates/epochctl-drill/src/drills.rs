@@ -167,7 +167,8 @@ impl Drill {
         self.running.is_some()
     }
 
-    /// The lock delay of the drill's lock: how long the drill's faults can outlast its process.
+    /// Returns the lock delay for the lock that keeps other drills out. The delay is as long as
+    /// this drill's faults can continue after its process has ended.
     pub(crate) fn lock_delay(&self) -> Duration {
         match self.needs {
             Needs::RestartCommand => restart_command::OUTLASTS_DRILL,
@@ -175,7 +176,8 @@ impl Drill {
         }
     }
 
-    /// Why the drill cannot run on `target`, and what would help. `None` if it can run.
+    /// Explains why the drill cannot run on `target`, and what would help. Returns `None` if the
+    /// drill can run.
     pub fn unfit_for(&self, target: &Target) -> Option<String> {
         let why = match (target, self.needs) {
             (Target::Own(_), _) if !self.runs_on_own() => "it runs only with --cluster",

@@ -12,7 +12,7 @@ use crate::caller::position;
 use crate::load::held;
 use crate::run::Run;
 
-/// The first format that has a history.
+/// The first storage format in which the nodes keep a history of grants.
 const FORMAT: u32 = 3;
 
 /// Records what each node's history lists. If the drill started the cluster (`is_own`), every node
@@ -83,8 +83,8 @@ pub(crate) async fn record(run: &Run, is_own: bool) -> Result<()> {
     Ok(())
 }
 
-/// A client that sends one call to `endpoint`. Use it only once, because after its first answer it
-/// follows the leader.
+/// Returns a client that sends one call to `endpoint`. Use it only once, because after its first
+/// answer it follows the leader.
 fn directly(run: &Run, endpoint: &Endpoint) -> Result<Client> {
     let options = Options {
         deadline: DEADLINE_DEFAULT,

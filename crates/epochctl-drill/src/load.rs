@@ -18,8 +18,8 @@ use crate::caller::{Caller, HeldGrant, RecordedSession, is_outcome_unknown, refu
 use crate::log_watch::LogWatch;
 use crate::workers::{Purpose, Worker, WorkerSession, Workers, Workload};
 
-/// The sessions' TTL: short enough that the drills' pauses outlast it, and long enough to find the
-/// next leader.
+/// The sessions' TTL. It is short enough that the drills' pauses outlast it, and long enough for a
+/// client to find the next leader.
 pub(crate) const TTL: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest pause between a client's acquires. It keeps the load light enough for a cluster in use.
@@ -53,7 +53,8 @@ impl Load {
     ) -> Result<Self> {
         let log = caller.log.clone();
         let watch = LogWatch::start(caller.client.clone(), prefix.to_owned(), log.clone()).await?;
-        // A dead client: its session must expire, but not early.
+        // Imitate a client that has died: nothing renews this session. It must expire, but not
+        // early.
         let dead = caller.open(TTL).await?;
         dead.acquire(&format!("{own}dead").parse()?, 1, None)
             .await?;

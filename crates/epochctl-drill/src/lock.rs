@@ -28,8 +28,8 @@ pub(crate) struct Lock {
     pub(crate) grant: Grant,
 }
 
-/// The holder name of the lock. It describes the drill, so that another drill can report who blocks
-/// it.
+/// Returns the holder name of the lock. It describes the drill, so that another drill can report
+/// which drill has the lock.
 fn holder(cluster: &RunningCluster, drill: &str) -> Result<Holder> {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let mut name = format!(
@@ -94,7 +94,8 @@ impl Lock {
         drop(self.session.close().await);
     }
 
-    /// Keeps the lock until the process ends, so that it expires and its delay applies.
+    /// Keeps the lock until the process ends, without releasing it. The lock then expires, and its
+    /// lock delay applies.
     pub(crate) fn abandon(self) {
         std::mem::forget(self);
     }

@@ -160,7 +160,7 @@ impl OwnCluster {
         Ok(())
     }
 
-    /// Kills the nodes, and goes on with `other`.
+    /// Kills this cluster's nodes, and continues with the cluster `other` in its place.
     pub(crate) fn replace_by(&mut self, other: LocalCluster) -> Result<()> {
         self.local = other;
         self.observe()
@@ -248,7 +248,7 @@ impl OwnCluster {
         wait::until("a node leads", probe).await
     }
 
-    /// The leader, followed by the two followers in random order.
+    /// Returns the ids of the nodes: the leader first, and then the two followers in random order.
     pub(crate) async fn roles(&self, random: &mut fastrand::Rng) -> Result<[u64; 3]> {
         let (_, leader) = self.leadership().await?;
         let mut followers = self.all_but(leader);

@@ -1,4 +1,5 @@
-//! The report: one HTML file without scripts or links to other files, made from recordings alone.
+//! Builds the report from the drills' recordings alone. It is one HTML file, without scripts or
+//! links to other files.
 
 mod timeline;
 
@@ -9,7 +10,8 @@ use epoch_lab::{Answer, Compared, Event, Latency, Recording, Verdict, seconds};
 
 use self::timeline::Timeline;
 
-/// A drill's recording and what follows from it.
+/// The report's section for one drill: the verdict and the figures that are derived from its
+/// recording.
 #[derive(Debug)]
 pub struct Section {
     /// The judgement.

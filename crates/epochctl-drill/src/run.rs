@@ -36,7 +36,7 @@ pub(crate) struct Run {
     pub(crate) gateway: Option<PathBuf>,
     pub(crate) credentials: Vec<CredentialFile>,
     pub(crate) prefix: String,
-    /// Counts the names made, so that no round or load reuses one.
+    /// Counts the scope names made so far, so that no round or load reuses a name.
     names: u32,
     clients: usize,
     load: Option<Load>,

@@ -1,4 +1,5 @@
-//! The frame of every drill: set up, start the clients, run the rounds, check, and return the recording.
+//! Runs the steps that all drills share: it sets up, starts the clients, runs the rounds, checks
+//! the results, and returns the recording.
 
 use std::path::Path;
 use std::process::Command;

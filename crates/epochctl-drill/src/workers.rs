@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Once in this many requests, a worker acquires new scopes and keeps them.
 const KEEP_EVERY: u64 = 16;
-/// One in this many acquires is repeated before the release, and as many after it.
+/// On average, one in this many acquires is repeated before its grant is released. The same share
+/// is repeated after the release.
 const REPEAT_ONE_IN: u8 = 8;
 
 /// The open session in which one worker makes its calls. Any error ends that worker.
@@ -26,8 +27,8 @@ pub trait WorkerSession: Send + Sync + 'static {
     /// What an acquire returns.
     type Grant: Send + Sync;
 
-    /// Acquires without waiting. Returns `None` for a refusal that competition between workers
-    /// explains.
+    /// Acquires without waiting. Returns `None` for a refusal that is to be expected when workers
+    /// compete.
     fn acquire(
         &self,
         scope: &Scope,
@@ -42,13 +43,14 @@ pub trait WorkerSession: Send + Sync + 'static {
 /// Why a worker sends an acquire.
 #[derive(Debug)]
 pub enum Purpose<'a, Grant> {
-    /// To keep a new scope, which no other worker wants.
+    /// The worker wants to keep a new scope, which no other worker wants.
     Keep,
-    /// To get a shared scope. Once the token is cancelled, the worker no longer needs it.
+    /// The worker competes for a shared scope. Once the token is cancelled, it no longer needs the
+    /// scope.
     Compete(&'a CancellationToken),
-    /// To repeat the request that got this grant.
+    /// The worker repeats the request that got this grant.
     RepeatWhileHeld(&'a Grant),
-    /// To repeat a request whose grant the worker has released.
+    /// The worker repeats a request whose grant it has released.
     RepeatAfterRelease,
 }
 

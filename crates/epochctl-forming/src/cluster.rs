@@ -17,7 +17,8 @@ use crate::survey::Survey;
 pub(crate) struct LiveCluster {
     pub(crate) client: Client,
     pub(crate) members: Vec<v1::Member>,
-    /// The CAs that the leader trusts, as PEM. An older version names none.
+    /// The CAs that the leader trusts, as PEM. The list is empty if the leader runs an older
+    /// version that does not report them.
     pub(crate) peer_cas: Vec<String>,
     /// Whether the cluster is open, that is, has no permissions set.
     pub(crate) is_open: bool,
@@ -106,7 +107,8 @@ impl Run<'_> {
         self.client([node]).await.map(|(_client, status)| status)
     }
 
-    /// A client with the operator's credential, and a status that it has read.
+    /// Connects a client with the operator's credential, and reads the cluster's status. Returns
+    /// both.
     async fn client<'a>(
         &self,
         nodes: impl IntoIterator<Item = &'a Sighting> + Clone,

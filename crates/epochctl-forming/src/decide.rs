@@ -1,4 +1,5 @@
-//! The next change of members: a pure function of the listed nodes and the leader's view.
+//! Chooses the next change of members. The choice is a pure function of the listed nodes and of the
+//! leader's view of the cluster.
 //!
 //! A replacement is a removal and then an addition, because two members cannot share an address. A
 //! change that is under way is finished before another voter is removed.

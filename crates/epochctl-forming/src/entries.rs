@@ -64,7 +64,8 @@ impl KeyStore {
         RootKey::from_json(text.as_bytes()).map_err(|why| self.damaged(ROOT_KEY, why))
     }
 
-    /// The token in `entry`, which is made if there is none.
+    /// Returns the token in `entry`. If the entry does not exist, a new token is generated and
+    /// stored first.
     pub(crate) async fn make_token(&self, entry: &str) -> Result<String> {
         let text = self.create(entry, &(new_token()? + "\n")).await?;
         Ok(epoch_core::trimmed(&text).to_owned())

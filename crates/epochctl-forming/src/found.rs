@@ -1,4 +1,5 @@
-//! Forming a new cluster: the formation record first, then the keys, then the deliveries.
+//! Forms a new cluster. It first stores the formation record, then makes the keys, and then
+//! delivers each node's data.
 
 use epoch_core::{BundleKey, ClusterId, Incarnation, RootKey};
 use epochd_enrolment::FIRST_NODES_MAX;
@@ -13,7 +14,8 @@ use crate::run::{Event, Run};
 use crate::survey::{Survey, WaitingNode, check_dialable};
 
 impl Run<'_> {
-    /// Enrols those of the first voters that are still waiting. Returns whether there were any.
+    /// Enrols each of the cluster's initial voters that is still waiting. Returns whether any was
+    /// waiting.
     pub(crate) async fn found(&self, survey: &Survey) -> Result<bool> {
         let formation = match self.store.formation().await? {
             Some(formation) => formation,

@@ -130,8 +130,8 @@ impl Run<'_> {
     ) -> Result {
         let node = identity.node;
         let keys = &new.candidate.keys;
-        // The node had this disk before the id was assigned. Check that it still has the same disk.
-        // If so, no other run can have found a different disk for that id, not even a run on a copy
+        // Check that the node still has the disk that it had before the id was assigned. If it
+        // does, no other run can have found a different disk for that id, not even a run on a copy
         // of the key store.
         let seen = self.still_waiting(new).await?;
         let own = Binding::Disk(keys.clone());

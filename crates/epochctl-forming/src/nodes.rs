@@ -34,7 +34,8 @@ impl Sighting {
         format!("{scheme}://{}", self.listed.client)
     }
 
-    /// Why the node is not ready, if it is not. Verifies its certificate as clients will.
+    /// Returns why the node is not ready, or `None` if it is ready. This call verifies the node's
+    /// certificate in the same way as clients will.
     pub(crate) async fn readiness(&self, tls: Option<&Tls>) -> Result<Option<String>> {
         let mut config = match tls {
             Some(tls) => tls.http_config(),
@@ -68,14 +69,14 @@ impl Sighting {
         FormError::Unfinished(format!("{} does not answer: {why}", self.listed.client))
     }
 
-    /// The error for a node that has changed since it was inspected. The run's next look will show
-    /// its new state.
+    /// Returns the error for a node that has changed since it was inspected. The run's next
+    /// inspection will show its new state.
     pub(crate) fn changed(&self) -> FormError {
         FormError::Unfinished(format!("{} has changed meanwhile", self.listed.client))
     }
 }
 
-/// Sends requests under the forming secret.
+/// Sends requests to nodes, and authenticates the messages with the forming secret.
 #[derive(Debug)]
 pub(crate) struct Courier {
     secret: FormingSecret,
@@ -163,8 +164,8 @@ impl Courier {
 
 type Reply = reqwest::Result<(StatusCode, Vec<u8>)>;
 
-/// An HTTP client that does not verify certificates, because a waiting node has none to verify.
-/// That is safe: sealed messages are authenticated, and hold no secret.
+/// Returns a builder for an HTTP client that does not verify certificates, because a waiting node
+/// has none to verify. That is safe: sealed messages are authenticated, and hold no secret.
 fn unverified() -> ClientBuilder {
     ClientBuilder::new().tls_danger_accept_invalid_certs(true)
 }

@@ -15,9 +15,9 @@ use crate::error::Result;
 const FORMATION: &str = "formation.json";
 const FOUNDING: &str = "formation-bundle.json";
 
-/// The cluster that a store has formed, and on which disks. This record is stored before the
-/// cluster's keys are made. So keys in a store without the record belong to another cluster, and
-/// are never used to start a new log.
+/// Records which cluster a key store has formed, and on which disks. This record is stored before
+/// the cluster's keys are made. So keys in a store without the record belong to another cluster,
+/// and are never used to start a new log.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Formation {
     pub(crate) cluster_id: ClusterId,
@@ -30,8 +30,8 @@ pub(crate) struct Formation {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Binding {
     Disk(PublicKeys),
-    /// No disk may have the id: another command has added the learner, and may have certified a key
-    /// for it.
+    /// No disk may use this id, because another command has added a learner with the id, and may
+    /// have certified a key for that learner.
     Void,
 }
 
@@ -40,8 +40,8 @@ pub(crate) enum Binding {
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Fact<'a> {
-    /// The disk with this signing key has become a member's. If such a disk is waiting again, it
-    /// was rolled back or copied.
+    /// The disk with this signing key has been enrolled as a member. If such a disk is waiting
+    /// again, it was rolled back or copied.
     Enrolled(&'a str),
     /// The node is being replaced. Its signing keys are to be retired once it is removed.
     Replaced(Incarnation, NodeId),
@@ -63,7 +63,8 @@ fn binding_entry(id: Identity) -> String {
     format!("formation-node-{}-{}.json", id.incarnation, id.node)
 }
 
-/// Each `settle_` method returns what is stored: its argument, unless another run was first.
+/// Each `settle_` method returns the stored value. That is the method's argument, unless another
+/// run stored its own value first.
 impl KeyStore {
     pub(crate) async fn formation(&self) -> Result<Option<Formation>> {
         self.record(FORMATION).await

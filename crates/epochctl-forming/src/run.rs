@@ -1,4 +1,4 @@
-//! The loop of a run: look, take a step, and look again.
+//! Runs the main loop, which inspects the nodes, takes one step, and inspects them again.
 
 use std::time::Duration;
 
@@ -109,7 +109,8 @@ impl Run<'_> {
             };
             if let FormError::Unfinished(why) = &error {
                 refusals = 0;
-                // Report a wait only from the second look on, because most waits are over by then.
+                // Report a wait only from the second inspection on, because most waits are over by
+                // then.
                 if obstacle.is_some() && *why != reported {
                     reported.clone_from(why);
                     (self.report)(Event::Waiting(why.clone()));
@@ -125,8 +126,8 @@ impl Run<'_> {
         }
     }
 
-    /// Looks at the nodes, and takes one step. Returns `None` after a change that requires a new
-    /// look.
+    /// Inspects the nodes, and takes one step. Returns `None` after a change that requires a new
+    /// inspection.
     async fn step(&self) -> Result<Option<Formed>> {
         let mut survey = self.survey().await?;
         if self.found(&survey).await? {

@@ -68,7 +68,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// How to verify a node: as the operator says, or by the store's CA, or by the system's.
+    /// Returns the TLS settings for verifying a node. The operator's settings are used if there are
+    /// any. Otherwise the key store's CA is trusted, or the system's CAs if the store has no CA.
     pub(crate) async fn tls_for(&self, node: &Sighting) -> Result<Option<Tls>> {
         if !node.is_tls {
             return Ok(None);
@@ -80,7 +81,7 @@ impl Run<'_> {
         Ok(Some(Tls::new(ca.as_deref().map(str::as_bytes), None)?))
     }
 
-    /// Why the node is not ready, if it is not.
+    /// Returns why the node is not ready, or `None` if it is ready.
     pub(crate) async fn readiness(&self, node: &Sighting) -> Result<Option<String>> {
         node.readiness(self.tls_for(node).await?.as_ref()).await
     }

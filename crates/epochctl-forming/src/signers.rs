@@ -1,4 +1,5 @@
-//! The signing keys after a replacement: retiring those of lost disks, and which nodes sign now.
+//! After a node is replaced, this module retires the signing keys of lost disks, and finds out
+//! which nodes can sign.
 //!
 //! A removed node's key would stay in the trust bundle for 12 hours, and count as a signer of the
 //! next one. After a second loss in that time, only the root key could sign the next bundle.
@@ -16,7 +17,8 @@ use crate::error::{FormError, Refusal, Result};
 use crate::records::Fact;
 use crate::run::Run;
 
-/// The only one of several voters whose key signs certificates. Without it, nothing is granted.
+/// Describes a voter whose key is the only one that can sign certificates, although the cluster has
+/// several voters. If this voter stops, nothing is granted.
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
 pub struct SoleSigner {
     /// The node's id.
@@ -67,7 +69,8 @@ impl Run<'_> {
         outcome
     }
 
-    /// The keys of the nodes that a run has removed or, with `may_replace`, of all removed nodes.
+    /// Returns the keys of the nodes that this command has removed, in any run. With `may_replace`,
+    /// returns the keys of all removed nodes.
     async fn lost_keys<'k>(
         &self,
         cluster: &LiveCluster,
@@ -132,7 +135,8 @@ impl Run<'_> {
     }
 }
 
-/// What the nodes would change in the trust bundle, if enough of them were left.
+/// The change that the nodes would make to the trust bundle, if enough of them were left to sign
+/// it.
 struct KeyChange<'k> {
     removed: Vec<&'k NodeSigningKey>,
     /// The keys that nodes have offered for the next bundle. They must be added now, because a
@@ -169,7 +173,7 @@ impl<'k> KeyChange<'k> {
         removed.chain(added).collect::<Vec<_>>().join(" ")
     }
 
-    /// The next bundle's keys. The added ones sign from `since_s`.
+    /// Returns the next bundle's keys. The added keys may sign from the time `since_s` on.
     fn apply(&self, current: &[BundleKey], since_s: u64) -> Result<Vec<BundleKey>> {
         let mut keys = current.to_vec();
         for removed in &self.removed {
@@ -235,7 +239,7 @@ async fn current_keys(client: &Client) -> Result<v1::KeysResponse> {
 mod tests {
     use super::*;
 
-    /// One key for each node, from node 1 on. The key of node N signs from second 100 × N.
+    /// Makes one key for each node, from node 1 on. The key of node N signs from second 100 × N.
     fn keys(states: &str) -> Vec<NodeSigningKey> {
         let key = |(node, state): (u64, &str)| NodeSigningKey {
             node,

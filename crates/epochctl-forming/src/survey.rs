@@ -1,4 +1,4 @@
-//! One look at all listed nodes, and the checks that they can be one cluster.
+//! Inspects all listed nodes once, and checks that they can form one cluster.
 
 use epoch_core::ClusterId;
 use epochd_enrolment::messages::{Candidate, Identity, Standing};
@@ -165,7 +165,8 @@ impl Run<'_> {
         }
     }
 
-    /// The cluster that the store has formed, or whose root key `epochd init` has put there.
+    /// Returns the id of the cluster that this key store has formed, or of the cluster whose root
+    /// key `epochd init` has put into the store.
     async fn stored_cluster(&self) -> Result<Option<ClusterId>> {
         if let Some(formation) = self.store.formation().await? {
             return Ok(Some(formation.cluster_id));
@@ -207,7 +208,7 @@ impl Run<'_> {
     }
 }
 
-/// Refuses peer addresses of which some are loopback, and others are not.
+/// Refuses a list of peer addresses that mixes loopback addresses with other addresses.
 pub(crate) fn check_dialable<'a>(peers: impl Iterator<Item = &'a String>) -> Result {
     let is_local = |peer: &String| {
         host_of(peer)

@@ -27,7 +27,7 @@ pub struct Worker {
     prefix: String,
 }
 
-/// Why a text names no worker.
+/// The reason why a text cannot be parsed as a worker.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each message says what its variant means")]
 pub enum WorkerError {
@@ -197,9 +197,9 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Whether the worker's stored token does not authenticate it to the cluster. The operator may
-    /// have replaced that token, or moved it out of the key store to the worker. A token that is
-    /// missing from the store does not count as refused.
+    /// Returns true if the worker's stored token fails to authenticate the worker to the cluster.
+    /// The operator may have replaced that token, or moved it out of the key store to the worker. A
+    /// token that is missing from the store does not count as refused.
     async fn is_token_refused(&self, survey: &Survey, worker: &Worker) -> Result<bool> {
         let Some(token) = self.store.read(&worker.token_entry()).await? else {
             return Ok(false);
@@ -218,7 +218,8 @@ impl Run<'_> {
     }
 }
 
-/// A principal's tokens and permissions; none if the cluster does not know it.
+/// Returns a principal's tokens and permissions. Both are empty if the cluster does not know the
+/// principal.
 async fn principal(client: &Client, name: &str) -> Result<v1::Principal> {
     let mut page = None;
     loop {

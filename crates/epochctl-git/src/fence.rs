@@ -1,4 +1,5 @@
-//! A scope's fence in git: a ref whose commits have no files, and the fence as their message.
+//! Stores a scope's fence in git, as a ref. The ref's commits have no files, and each commit's
+//! message contains the fence.
 
 use epoch_core::Scope;
 use epoch_guard::document::{self, FenceDocument, IntentDates, stored_name};
@@ -18,11 +19,11 @@ pub const FENCE_REFS: &str = "refs/x-epoch/";
 /// The last line of a probe commit's message. A probe is pushed as the first commit of a fence ref,
 /// to test that the server accepts the ref, and holds no fence.
 const NO_FENCE: &str = "no fence yet";
-/// The prefix of the line with the [`CommitDates`]. Programs of format 3 read only a message's last
-/// line.
+/// The prefix of the line with the [`CommitDates`]. Programs that use fence format 3 read only a
+/// message's last line.
 const DATES: &str = "dates ";
 /// The prefix of the line with an intent's revision and [`PushDetails`]. That line comes before the
-/// dates, where programs of format 4 ignore it.
+/// dates, where programs that use fence format 4 ignore it.
 const DETAILS: &str = "details ";
 
 /// Builds the message of a probe commit. Each message is unique, so a probe that is created after a
@@ -39,13 +40,14 @@ pub(crate) fn fence_ref(scope: &Scope) -> String {
     format!("{FENCE_REFS}{}", stored_name(scope))
 }
 
-/// The scope's [notice](document): a second fence ref, which only barriers move.
+/// Returns the name of the scope's [notice](document). The notice is a second fence ref, which only
+/// barriers move.
 pub(crate) fn notice_ref(scope: &Scope) -> String {
     format!("{}-notice", fence_ref(scope))
 }
 
-/// One commit of a fence ref. It never contains the certificate, because any reader could then
-/// present that.
+/// One commit of a fence ref. It never contains the certificate, because any reader could then use
+/// the certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FenceCommit {
@@ -55,8 +57,8 @@ pub(crate) struct FenceCommit {
     /// A random id that makes each commit unique. This matters because git skips the
     /// `--force-with-lease` check if the ref already has the pushed value.
     id: Uuid,
-    /// The pusher's clock when it decided, so that the hook can repeat the decision. A pusher of
-    /// format 3 gives none.
+    /// The pusher's clock when it decided, so that the hook can repeat the decision. A pusher that
+    /// uses fence format 3 does not record this time.
     #[serde(skip)]
     pub(crate) decided_s: Option<u64>,
     /// The details of a push with an intent. Only [`recorded_details`] reads them back.
@@ -145,8 +147,9 @@ impl FenceCommit {
     }
 }
 
-/// The details of the push that made `revision`, from the history of the scope's fence at `tip`. A pusher of
-/// format 4 has recorded none.
+/// Searches the history of the scope's fence, from the commit `tip`, for the details of the push
+/// that made `revision`. Returns `None` if none were recorded, as with a pusher that uses fence
+/// format 4.
 pub(crate) async fn recorded_details(
     git: &Git,
     scope: &Scope,

@@ -34,8 +34,9 @@ pub async fn check(push: &Push, on_remark: fn(Remark)) -> Result<(), HookError> 
         .first()
         .filter(|_| old.is_none())
         .map(|fence| &*fence.name);
-    // Read the retention, which has the floor, after the fence. A prune raises the floor before it
-    // removes a fence, so if the fence is gone, the floor that is read here already covers it.
+    // Read the fence first, and then the retention ref, which stores the floor. A prune raises the
+    // floor before it removes a fence, so if the fence is gone, the floor that is read here already
+    // covers it.
     let names = [created, Some(RETENTION_REF), Some(GUARD_REF), old, new];
     let mut commits = read_commits(&Git::default(), &names).await?.into_iter();
     let [existing, retention, guard, before, after] = names.map(|_| commits.next().flatten());
@@ -124,7 +125,8 @@ fn follows_from(
         .as_ref()
         .and_then(|state| state.retracted(certificate));
     let is_pushed = |mut state: FenceDocument| {
-        // A pusher of format 3 drops the dates, which only lengthens the intents' lives.
+        // A pusher that uses fence format 3 drops the intents' dates. That is allowed, because it
+        // only makes the intents expire later.
         if pushed.decided_s.is_none() {
             state.set_intent_dates(&IntentDates::new());
         }

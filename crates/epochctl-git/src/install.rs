@@ -83,14 +83,14 @@ impl Installation {
         })
     }
 
-    /// The trust that the hook will have. Under a new pin it has no bundle until the caller adds
-    /// some.
+    /// Returns the trust state that the hook will use. If the pin is new, that state has no trust
+    /// bundles until the caller adds some.
     pub fn trust_mut(&mut self) -> &mut Trust {
         &mut self.trust
     }
 
-    /// Writes the hook and its settings, and returns those. `hook_command` is the shell command that
-    /// answers git with the result of [`check`](crate::hook::check).
+    /// Writes the hook and its settings, and returns the settings. `hook_command` is the shell
+    /// command that answers git with the result of [`check`](crate::hook::check).
     pub async fn apply(
         self,
         hook_command: &str,
@@ -211,7 +211,7 @@ fn check_guardable(git: &Git) -> Result<(), InstallError> {
     Ok(())
 }
 
-/// The installed trust, or an empty one under a new pin.
+/// Returns the installed trust state, or an empty trust state if the pin changes.
 fn starting_trust(installed: &HookSettings, changes: &Changes) -> Result<Trust, InstallError> {
     let is_new = installed.pin.is_empty();
     if is_new && (changes.pin.is_none() || changes.protect.is_empty()) {

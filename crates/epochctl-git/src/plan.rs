@@ -159,7 +159,7 @@ impl PushPlan {
         self.options.iter().any(|given| given == option)
     }
 
-    /// The active options that make git choose further refs by itself.
+    /// Returns the active options that make git choose further refs by itself.
     pub(crate) fn widening_options(&self, git: &Git) -> Vec<&'static str> {
         let follows_tags = self.has("--follow-tags")
             || git.is_true("push.followtags") && !self.has("--no-follow-tags");
@@ -171,8 +171,8 @@ impl PushPlan {
         in_force.map(|(_, option)| option).collect()
     }
 
-    /// The options for a push of only the guard's refs. They include the user's connection options,
-    /// and switch off the `pre-push` hook, tags and submodules.
+    /// Returns the options for a push of only the guard's refs. They include the user's connection
+    /// options, and switch off the `pre-push` hook, tags and submodules.
     pub(crate) fn bare_options(&self) -> impl Iterator<Item = &str> {
         let connects = |option: &&str| {
             ["--ipv", "--receive-pack", "--exec", "--signed"]
@@ -218,7 +218,7 @@ impl PushPlan {
         Ok(())
     }
 
-    /// The refs that change, for the fence's commit.
+    /// Returns the refs that the push changes, so that the fence's commit can list them.
     pub(crate) fn targets(&self) -> Vec<String> {
         self.refspecs
             .iter()

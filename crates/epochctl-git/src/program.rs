@@ -11,8 +11,8 @@ use tokio::process::Command;
 
 use crate::error::RepositoryError;
 
-/// How many bytes of git's messages are kept. The end is kept, because git gives its verdict there.
-/// Data is kept whole.
+/// How many bytes of git's messages are kept. The last bytes are kept, because git prints its
+/// verdict at the end. Output that is data, not messages, is never truncated.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
 /// How many intervals to wait for git's pipes to close after it has exited. A shared ssh connection
 /// or a hook's daemon can keep them open.

@@ -43,13 +43,13 @@ impl Pusher {
     }
 }
 
-/// What the hook prints to refuse a push. `message` must be one line. If `reason` names a [`Reason`],
-/// the pusher fails with that.
+/// Returns the line that the hook prints to refuse a push. `message` must be one line. If `reason`
+/// names a [`Reason`], the pusher fails with that reason.
 pub fn refusal_line(message: &str, reason: &str) -> String {
     format!("{REFUSED}{message} [{reason}]")
 }
 
-/// The reason and message of a [`refusal_line`], in what `git push` has printed.
+/// Searches the output of `git push` for a [`refusal_line`], and returns its reason and message.
 pub(crate) fn find_refusal(stderr: &str) -> Option<(Reason, &str)> {
     let (_, rest) = stderr.split_once(&format!("remote: {REFUSED}"))?;
     let (message, reason) = rest.lines().next()?.rsplit_once(" [")?;

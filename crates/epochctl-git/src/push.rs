@@ -36,8 +36,8 @@ use crate::protocol::Pusher;
 use crate::remark::Remark;
 use crate::repository::Git;
 
-/// The most tries that may lose to another push. Each lost try means that another pusher made
-/// progress.
+/// How many tries may fail because another push came first. Each such failure means that another
+/// pusher made progress.
 const TRIES_MAX: u64 = 200;
 /// The most tries that may find a ref locked on the server.
 const LOCKED_MAX: u32 = 8;
@@ -241,8 +241,8 @@ impl<'a> FencedPush<'a> {
     /// `--force-with-lease` makes the push fail.
     async fn likely_fence(&self) -> Result<RemoteFence, PushError> {
         let seen = self.remote.last_seen().await.unwrap_or_default();
-        // Add the cached fence to this clone's memory first. An older epochctl may have cached the
-        // fence without remembering it, and the fetch may delete the cached ref.
+        // Add the cached fence to this clone's `FenceMemory` first. An older epochctl may have
+        // cached the fence without recording it there, and the fetch may delete the cached ref.
         self.memory().record_remote(&seen);
         let is_own =
             |state: &FenceDocument| state.is_at(&self.pusher.certificate) && !state.is_notice_due();

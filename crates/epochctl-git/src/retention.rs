@@ -5,8 +5,8 @@ use epoch_guard::document::Retention;
 use crate::error::RepositoryError;
 use crate::fence::{commit_message, parse_message};
 
-/// The retention's ref. Its name begins with the name of the settings' ref, so one pattern fetches
-/// both. The hook refuses every push to it.
+/// The retention's ref. Its name begins with the name of the ref that stores the hook's settings,
+/// so one pattern fetches both. The hook refuses every push to it.
 pub(crate) const RETENTION_REF: &str = "refs/x-epoch/guard-retention";
 
 /// Parses the retention's commit message. `message` is `None` if the ref is missing.

@@ -1,5 +1,6 @@
-//! The hook's settings and trust. They are a commit of [`GUARD_REF`], so git replaces them atomically,
-//! and a pusher learns that the server wants a certificate and which bundles it lacks.
+//! The hook's settings and trust state are stored as a commit of [`GUARD_REF`], so git replaces
+//! them atomically. By fetching that ref, a pusher also learns that the server wants a certificate,
+//! and which trust bundles the server lacks.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +67,8 @@ impl HookSettings {
         self.audience.iter().fold(verifier, Verifier::with_audience)
     }
 
-    /// The scope that protects a ref. An exact rule wins, and otherwise the longest pattern.
+    /// Returns the scope that protects a ref. A rule for the exact branch name takes precedence.
+    /// Otherwise the longest matching pattern applies.
     pub(crate) fn scope_of(&self, name: &str) -> Result<Option<Scope>, RepositoryError> {
         let Some(branch) = name.strip_prefix("refs/heads/") else {
             return Ok(None);

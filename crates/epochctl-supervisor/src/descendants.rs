@@ -42,7 +42,8 @@ struct Walk {
 }
 
 impl Descendants {
-    /// The descendants of a root that is a subreaper, so that no orphan leaves its tree.
+    /// Creates the set of descendants for a root process that is a subreaper. Orphans are then
+    /// adopted by the root, and stay in its tree.
     pub(crate) fn new(root: Pid, group: Pid, strangers: Vec<Pid>, lease_file: &Path) -> Self {
         Self {
             root,
@@ -55,7 +56,8 @@ impl Descendants {
         }
     }
 
-    /// The descendants of a watchdog that is not a subreaper, so that they have to be tracked.
+    /// Creates the set of descendants for a watchdog that is not a subreaper. Orphans then leave
+    /// its tree, so the descendants are tracked by scanning.
     pub(crate) fn tracked(watchdog: Pid, group: Pid, lease_file: &Path) -> Self {
         Self {
             lineage: Some(Lineage::new(watchdog, group, lease_file.as_os_str())),
@@ -101,7 +103,8 @@ impl Descendants {
         self.signal_group_of(&found, signal);
     }
 
-    /// Whether the latest KILL or STOP has left out a wrapper that no longer has an open call.
+    /// Returns whether a gateway wrapper that the latest KILL or STOP spared has since finished its
+    /// open calls.
     pub(crate) fn has_spared_call_ended(&mut self) -> bool {
         let has_ended = |wrapper| !self.open_calls.wrappers().contains(wrapper);
         self.spared.iter().any(has_ended)
@@ -146,8 +149,8 @@ impl Descendants {
             .filter_map(|process| getpgid(Some(process)).ok());
         let new: Vec<_> = groups.filter(|group| !asked.contains(group)).collect();
         if !new.is_empty() {
-            // List the processes before signalling any, so that what a handler starts for its
-            // cleanup does not get the signal.
+            // List the processes before signalling any, so that a process which a signal handler
+            // starts for its cleanup does not get the signal.
             for process in self.walk_around_calls(|_process| {}).found {
                 if getpgid(Some(process)).is_ok_and(|group| new.contains(&group)) {
                     _ = kill_process(process, signal);

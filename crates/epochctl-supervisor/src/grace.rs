@@ -23,23 +23,24 @@ impl GracePeriod {
         Self { given, ttl }
     }
 
-    /// The grace while the lease is still being renewed.
+    /// Returns the grace period that applies while the lease is still being renewed.
     pub(crate) fn while_held(self) -> Duration {
         self.given.unwrap_or(DEFAULT)
     }
 
-    /// The grace if the lease is not renewed. The command gets TERM this long before the lease
-    /// ends, and KILL when it ends.
+    /// Returns the grace period that applies if the lease is not renewed. The command gets TERM
+    /// this long before the lease ends, and KILL when it ends.
     pub fn before_expiry(self) -> Duration {
         self.while_held().min(self.ttl / TTL_DIVISOR)
     }
 
-    /// The grace once the scope is lost.
+    /// Returns the grace period that applies once the scope is lost.
     pub fn after_loss(self) -> Duration {
         self.while_held().min(LOST_MAX)
     }
 
-    /// The shortest TTL that has room for all of the grace before an expiry.
+    /// Returns the shortest TTL with which the command gets its full grace period before the lease
+    /// expires.
     pub fn ttl_needed(self) -> Duration {
         self.while_held().saturating_mul(TTL_DIVISOR)
     }

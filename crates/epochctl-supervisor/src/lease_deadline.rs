@@ -16,8 +16,8 @@ const FORMAT: &str = "epoch-lease-1";
 /// The most bytes that are read, which is more than the file ever has.
 const BYTES_MAX: u64 = 66;
 
-/// Until when a scope is held if nobody renews its lease: a time of [`epoch_clock::boot`] in
-/// milliseconds, 0 once it is lost.
+/// The time at which a scope's lease ends unless it is renewed. The value is in milliseconds on the
+/// [`epoch_clock::boot`] clock. It is 0 once the scope is lost.
 ///
 /// A reader needs only its own clock. So it gets the right answer even if `run` was stopped or the
 /// machine was suspended.

@@ -116,7 +116,8 @@ impl Lineage {
             .any(|member| Some(member.id) == process.parent)
     }
 
-    /// The children of a process at the last scan, as if the watchdog had adopted the orphans.
+    /// Returns the children that `parent` had at the last scan. Orphans count as children of the
+    /// watchdog, as if it had adopted them.
     pub(crate) fn children(&self, parent: Pid) -> Vec<Pid> {
         let is_child = |member: &&Process| match parent == self.watchdog {
             true => !self.has_parent(member),

@@ -1,4 +1,4 @@
-//! What `run` and its watchdog send each other over their socket.
+//! Defines the messages that `run` and its watchdog send each other over their socket.
 //!
 //! `run` sends the command's standard input, an [`Assignment`], and from then on the lease's
 //! deadline. The watchdog sends [`Report`]s. Each message but the first is a line of JSON. Both

@@ -1,8 +1,9 @@
 //! The tool calls that `epoch-gateway stdio` has open under the command.
 //!
-//! Killing a wrapper does not undo its call. It only loses the outcome, and the next holder is blocked
-//! until a person resolves the doubt. So a wrapper and its server are spared while a call is open. The
-//! ledger holds the next holder back meanwhile, and the wrapper forwards no new call.
+//! Killing a wrapper does not undo its call. The kill only loses the call's outcome, and the next
+//! holder is then blocked until a person resolves the call. So a wrapper and its server are spared
+//! while a call is open. The ledger holds the next holder back meanwhile, and the wrapper forwards
+//! no new call.
 //!
 //! For each call, the wrapper keeps a file in the folder `calls` beside the lease file. The file
 //! has the call's time limit as a [`LeaseDeadline`], and a POSIX lock. The lock identifies the
@@ -55,7 +56,7 @@ impl OpenCalls {
         }
     }
 
-    /// The processes that have a call open, within its time limit.
+    /// Returns the processes that have an open call whose time limit has not passed yet.
     pub(crate) fn wrappers(&mut self) -> Vec<Pid> {
         self.refresh();
         let open = self

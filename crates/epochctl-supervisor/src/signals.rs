@@ -13,8 +13,8 @@ use crate::platform::{OWN_FATAL_SIGNALS, REAL_TIME_SIGNALS, ignored_signals};
 /// The signals that ask a process to exit.
 const EXIT_REQUESTS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
 
-/// The other signals that end a process by default, apart from USR1 and USR2, and from those that
-/// report a fault in the program, such as SEGV. Rust ignores PIPE.
+/// The other signals that end a process by default. The list leaves out USR1, USR2, and the signals
+/// that report a fault in the program, such as SEGV. It also leaves out PIPE, which Rust ignores.
 const OTHER_FATAL: [Signal; 6] = [
     Signal::ABORT,
     Signal::ALARM,
@@ -42,19 +42,20 @@ pub struct CatchError(#[source] std::io::Error);
 pub struct CaughtSignals(Vec<(i32, unix::Signal)>);
 
 impl CaughtSignals {
-    /// The signals that would end this process.
+    /// Catches the signals that would end this process.
     pub fn terminating() -> Result<Self, CatchError> {
         let named = EXIT_REQUESTS.into_iter().chain(OTHER_FATAL);
         let named = named.chain(OWN_FATAL_SIGNALS.iter().copied());
         Self::catch_numbers(named.map(Signal::as_raw).chain(REAL_TIME_SIGNALS))
     }
 
-    /// USR1 and USR2, which `run` forwards.
+    /// Catches USR1 and USR2, which `run` forwards.
     pub fn user_defined() -> Result<Self, CatchError> {
         Self::catch(&[Signal::USR1, Signal::USR2])
     }
 
-    /// USR1, USR2 and TSTP. An uncaught TSTP would stop `run` and leave its command unsupervised.
+    /// Catches USR1, USR2 and TSTP. An uncaught TSTP would stop `run` and leave its command
+    /// unsupervised.
     pub fn user_defined_and_stop() -> Result<Self, CatchError> {
         Self::catch(&[Signal::USR1, Signal::USR2, Signal::TSTP])
     }

@@ -1,8 +1,9 @@
 //! Supervises a command until it and all its descendants have exited.
 //!
-//! Invariant: the command gets KILL no later than the end of its lease, and a paused command resumes
-//! only after the cluster has confirmed its grant. Otherwise it would work beside the next holder.
-//! A revoke or a transfer comes without warning, so the command then overlaps for a short grace.
+//! Invariant: the command gets KILL no later than the end of its lease, and a paused command
+//! resumes only after the cluster has confirmed its grant. Otherwise it would work beside the next
+//! holder. A revoke or a transfer comes without warning, so in that case the command overlaps with
+//! the next holder for a short grace period.
 
 use std::time::Duration;
 
@@ -46,7 +47,8 @@ pub enum Intervention {
         /// Whether the command has exceeded its stall limit.
         is_stalled: bool,
     },
-    /// The grant is lost, and the tree was paused or has had its grace.
+    /// The tree was killed because the grant is lost, and the tree was paused or had used up its
+    /// grace period.
     KilledAfterLoss,
     /// The grace is over.
     KilledAfterGrace,
@@ -102,8 +104,8 @@ pub async fn supervise(
             () = lost(grant), if !is_lost => {
                 is_lost = true;
                 if ran_out || tree.is_paused() {
-                    // Kill at once: the tree has had its grace, or would resume beside the next
-                    // holder.
+                    // Kill at once. Either the tree has used up its grace period, or it is paused,
+                    // and resuming it would let it run at the same time as the next holder.
                     tree.kill();
                     report(Intervention::KilledAfterLoss);
                     kill = KillTimer::Done;
@@ -161,7 +163,7 @@ enum KillTimer {
 impl KillTimer {
     /// Sets the timer, unless it is already set to an earlier time.
     fn within(&mut self, grace: Duration) {
-        // A grace beyond the range of the clock never ends.
+        // If the grace period is too long for the clock to represent, it never ends.
         let Some(at) = Instant::now().checked_add(grace) else {
             return;
         };

@@ -42,7 +42,8 @@ pub struct ProcessTree<'a> {
     child_signals: unix::Signal,
     /// The command's exit code, once all descendants have exited.
     code: Option<u8>,
-    /// The command's exit code, while tracked descendants outlive the command.
+    /// Holds the command's exit code during the time when the command has exited but tracked
+    /// descendants still run.
     early_code: Option<u8>,
     is_paused: bool,
     is_killed: bool,
@@ -222,7 +223,7 @@ impl<'a> ProcessTree<'a> {
     }
 
     /// Once the command and all tracked descendants have exited, closes the link, so that the
-    /// watchdog ends the descendants that only it knows.
+    /// watchdog ends any descendants that only the watchdog has found.
     fn finish_if_gone(&mut self) {
         if self.early_code.is_some() && self.descendants.are_gone() {
             self.code = self.early_code.take();

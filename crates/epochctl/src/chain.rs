@@ -111,7 +111,7 @@ impl SuppliedChain {
         Ok(trust)
     }
 
-    /// The cluster and root key that the chain itself names.
+    /// Returns the cluster and root key that the chain itself names.
     pub(crate) fn own_pin(&self) -> CliResult<Pin> {
         let first = self
             .bundles
@@ -129,7 +129,7 @@ impl SuppliedChain {
         self.bundles.last().map_or(0, sequence)
     }
 
-    /// The document with the bundles whose number is above `after`.
+    /// Returns the document with the bundles whose number is above `after`.
     pub(crate) fn document(&self, after: u64) -> ChainDocument {
         let later = self
             .bundles

@@ -9,7 +9,8 @@ use crate::statistics::{Summary, rounded};
 /// The scale of the plot of advantages runs from `1 / ADVANTAGE_MAX` to `ADVANTAGE_MAX`.
 const ADVANTAGE_MAX: f64 = 16.0;
 
-/// One comparison, as a bar from the middle of a logarithmic scale.
+/// A bar that shows one comparison of epochd with a rival. The bar starts at the middle of a
+/// logarithmic scale.
 pub(super) struct Advantage {
     pub(super) label: String,
     /// The system that is better, or "unclear".
@@ -19,7 +20,7 @@ pub(super) struct Advantage {
     pub(super) text: String,
 }
 
-/// One figure of one shape: for each case, a bar for each system.
+/// A bar plot of one figure of one shape. Each case has a group of bars, with one bar per system.
 pub(super) struct BarPlot {
     pub(super) title: String,
     pub(super) cases: Vec<(String, Vec<Bar>)>,
@@ -98,7 +99,7 @@ impl Report {
         }
     }
 
-    /// One line plot for each unit, for a shape whose cases are periods of time.
+    /// Returns one line plot for each unit. Use it for a shape whose cases are periods of time.
     pub(super) fn line_plots(&self, shape: Shape) -> Vec<LinePlot> {
         let cases = distinct(self.rows(shape).map(|row| row.case.clone()));
         let steps = cases.len().saturating_sub(1) as f64;

@@ -1,4 +1,5 @@
-//! The few figures that say most about how fast epochd feels, as the report's first table.
+//! Builds the scorecard, which is the report's first table. It has the few figures that best show
+//! how fast epochd feels to a user.
 
 use super::{Report, Row, Table};
 use crate::Shape;
@@ -63,7 +64,7 @@ const SCORES: [Score; 7] = [
 ];
 
 impl Score {
-    /// The scorecard's cells for `row`, or `None` if the rival was not measured.
+    /// Returns the scorecard's cells for `row`, or `None` if the rival was not measured.
     fn cells(&self, row: &Row) -> Option<Vec<String>> {
         let mut cells = vec![
             row.shape.name().to_owned(),
@@ -84,7 +85,7 @@ impl Score {
 }
 
 impl Report {
-    /// The scorecard, or `None` if the run measured none of its cases.
+    /// Returns the scorecard, or `None` if the run measured none of its cases.
     pub(super) fn scorecard(&self) -> Option<Table> {
         let mut rows = Vec::new();
         for score in &SCORES {

@@ -31,7 +31,8 @@ pub struct Setup {
     pub(super) epochd: String,
     pub(super) etcd: Option<String>,
     pub(super) postgres: Option<String>,
-    /// For each language with a worker program, its versions and its package's folder.
+    /// Maps each language that has a worker program to its versions and the folder of its epochd
+    /// package.
     packages: BTreeMap<&'static str, String>,
     /// `None` until a cluster has started.
     pub(crate) history: Option<HistorySetup>,
@@ -162,7 +163,7 @@ impl Setup {
     }
 }
 
-/// PostgreSQL's version, or `None` if no chosen shape runs on the lease table.
+/// Returns PostgreSQL's version, or `None` if no chosen shape runs on the lease table.
 fn postgres_version(settings: &Settings) -> Result<Option<String>> {
     let mut shapes = settings.chosen_shapes().into_iter();
     if !shapes.any(|shape| settings.compares(shape, Rival::Postgres)) {

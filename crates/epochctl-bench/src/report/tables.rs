@@ -17,7 +17,8 @@ pub struct Table {
 }
 
 impl Report {
-    /// The scorecard, the ratios to each rival, and then each shape's figures.
+    /// Returns all tables, in this order: the scorecard, the ratios to each rival, and each shape's
+    /// figures.
     pub fn tables(&self) -> Vec<Table> {
         let shapes = self.shapes().into_iter().map(|shape| self.table(shape));
         let ratios = Rival::ALL
@@ -89,7 +90,7 @@ impl Report {
         (header, rows.map(cells).collect())
     }
 
-    /// A row for each period, and a column for each unit.
+    /// Builds a table with a row for each period, and a column for each unit.
     fn by_period(&self, shape: Shape) -> (Vec<String>, Vec<Vec<String>>) {
         let figures = distinct(self.rows(shape).map(|row| row.figure));
         let units = distinct(figures.iter().map(|figure| figure.unit));

@@ -1,6 +1,6 @@
-//! The time without a grant after the leader fails. After SIGKILL the kernel resets its
-//! connections. After SIGSTOP nothing answers, as when a machine vanishes. After SIGTERM the
-//! leader hands over before it exits.
+//! Measures the time without a grant after the leader fails. After SIGKILL the kernel resets the
+//! leader's connections. After SIGSTOP nothing answers, as when a machine vanishes. After SIGTERM
+//! the leader hands over its leadership before it exits.
 
 use std::time::Duration;
 

@@ -15,8 +15,8 @@ use crate::system::{Cluster, LeaseStore as _};
 /// The flooding client's number of concurrent callers, in each case. The scorecard shows the first
 /// case.
 const CALLERS: [usize; 2] = [256, 5_000];
-/// The fewest calls that the lone client makes in each case. With this many, the slowest 1 %, which
-/// sets the p99, has at least ten calls.
+/// The fewest calls that the lone client makes in each case. The p99 is determined by the slowest 1
+/// % of calls, and this minimum ensures that there are at least ten of those.
 const CALLS_MIN: u64 = 1_000;
 
 const FLOOD_RATE: Figure = Figure::new("flood's rate", "1/s", Better::Higher);
@@ -63,8 +63,8 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     Ok(findings)
 }
 
-/// Starts a runtime on another thread, which runs until the guard is dropped. On a shared runtime,
-/// the lone client would wait behind the flood's tasks.
+/// Starts a runtime on another thread. The runtime runs until the returned guard is dropped. On a
+/// shared runtime, the lone client would wait behind the flood's tasks.
 fn another_thread() -> Result<(Handle, DropGuard)> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();

@@ -1,4 +1,4 @@
-//! Acquire and release on one cluster that holds more and more scopes.
+//! Measures acquire and release on one cluster while that cluster holds more and more scopes.
 //!
 //! With default settings, a large state is snapshotted only every few minutes. So each repetition
 //! makes the leader write a snapshot, unless it is still writing the last one.
@@ -21,7 +21,8 @@ use crate::system::{Cluster, Connection as _, NODES, System as _};
 use crate::{Settings, fill, machine, scopes};
 
 const LEVELS: [u64; 4] = [0, 100_000, 1_000_000, 5_000_000];
-/// The first storage format that allows as many grants as the highest of [`LEVELS`].
+/// The first storage format whose limit on grants is high enough for the largest entry of
+/// [`LEVELS`].
 const FORMAT: u32 = 2;
 const CLIENTS: usize = 256;
 /// A generous estimate of one scope's memory on one node. It is used to skip a level that would

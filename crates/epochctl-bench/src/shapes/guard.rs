@@ -1,6 +1,6 @@
-//! One client updates one row in a durable transaction: bare, and through the guard's library with
-//! a certificate that the guard has seen before. On PostgreSQL, a batch job then writes to many
-//! scopes whose certificates are new.
+//! Measures the guard's cost. One client updates one row in a durable transaction, both without the
+//! guard and through the guard's library. The guarded update uses a certificate that the guard has
+//! seen before. On PostgreSQL, a batch job then writes to many scopes whose certificates are new.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::figure::{Figure, Findings};
 const COST: Figure = Figure::cost("time over a bare write's", "");
 const JOB: Figure = Figure::cost("whole job", "ms/scope");
 const LOCKED: Figure = Figure::cost("its transaction", "ms/scope");
-/// The scopes of the batch job, unless `--held` names fewer.
+/// The number of scopes in the batch job, unless `--held` gives a lower number.
 const BATCH_SIZE_MAX: u64 = 1_000;
 const USER: &str = "bench";
 const TABLES: &str = "

@@ -1,4 +1,5 @@
-//! The CPU time of a Python or TypeScript process that only holds grants, each with its own session.
+//! Measures the CPU time of a Python or TypeScript process that does nothing but hold grants. Each
+//! grant has its own session.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::statistics::counted;
 use crate::system::Cluster;
 use crate::system::epochd::Epochd;
 
-/// The number of grants that a worker holds, unless `--held` names fewer.
+/// The number of grants that a worker holds, unless `--held` gives a lower number.
 const GRANTS_MAX: u64 = 1_000;
 /// The worker acquires its grants over about one keepalive period. If it acquired them at once,
 /// they would be renewed together, which is cheaper than in a real worker.

@@ -1,4 +1,4 @@
-//! The CPU time of nodes that have no client: their timers and heartbeats.
+//! Measures the CPU time that nodes without clients spend on their timers and heartbeats.
 
 use anyhow::Result;
 use tokio::time::sleep;

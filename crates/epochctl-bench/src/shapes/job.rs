@@ -1,4 +1,5 @@
-//! A whole job: take a new scope, write one row to PostgreSQL, and give the scope back.
+//! Measures a whole job, which acquires a new scope, writes one row to PostgreSQL, and releases the
+//! scope.
 //!
 //! Each system's job is written once in each language: in `job/rust.rs`, and in `workers/`.
 
@@ -33,13 +34,13 @@ const WINDOW: Duration = Duration::from_millis(1_500);
 /// The jobs that each worker runs before the measurement. psycopg and PL/pgSQL keep a statement's
 /// plan only after five uses.
 const WARM_UP_JOBS: u64 = 10;
-/// The fewest jobs in a measurement: enough for a median, even across regions.
+/// The fewest jobs in a measurement. This many are enough for a median, even across regions.
 const JOBS_MIN: u64 = 20;
-/// The most workers. Each worker has a connection, and PostgreSQL allows 100 connections by
-/// default.
+/// The highest number of workers. Each worker has a connection, and PostgreSQL allows 100
+/// connections by default.
 const WORKERS_MAX: usize = 64;
 
-/// What grants the scopes.
+/// The system that grants the scopes.
 enum Grantor {
     Epochd(Box<Cluster<Epochd>>),
     Etcd(Box<Cluster<Etcd>>),

@@ -1,4 +1,5 @@
-//! How much a node's resident memory grows for each held scope: the mean of the three nodes.
+//! Measures how much a node's resident memory grows for each held scope, averaged over the three
+//! nodes.
 
 use anyhow::{Result, ensure};
 use epoch_launcher::procfs;
@@ -9,8 +10,8 @@ use crate::system::{Cluster, NODES, System};
 use crate::{Settings, fill};
 
 const SCOPES: u64 = 100_000;
-/// The number of scopes with their own sessions in a quick run. It is lower because opening a
-/// session for each scope is slow.
+/// How many scopes a quick run holds in the case where each scope has its own session. The number
+/// is reduced because opening a session for each scope is slow.
 const OWN_SESSIONS_QUICK: u64 = 20_000;
 
 pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {

@@ -1,6 +1,6 @@
-//! Whether a cluster keeps its leader and its sessions: first while a few clients acquire, and then
-//! for the same time while it is idle. This shape is meant for slow disks and links. A failed call
-//! is counted, and does not fail the shape.
+//! Measures whether a cluster keeps its leader and its sessions: first while a few clients acquire,
+//! and then for the same length of time while the cluster is idle. This shape is meant for slow
+//! disks and links. A failed call is counted, and does not fail the shape.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -103,7 +103,7 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
 }
 
 /// Renews sessions that were opened at `opened`. As in a real client, a session counts as lost once
-/// its last acknowledged keepalive was sent a TTL ago.
+/// a whole TTL has passed since its last acknowledged keepalive was sent.
 async fn keep<C: Connection>(
     mut connection: C,
     sessions: Vec<C::Session>,

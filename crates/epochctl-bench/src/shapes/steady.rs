@@ -1,4 +1,5 @@
-//! Acquire and release at a fixed pace, for ten periods. The calls go through the client library.
+//! Measures acquire and release at a fixed pace, for ten periods. The calls go through the client
+//! library.
 
 mod causes;
 

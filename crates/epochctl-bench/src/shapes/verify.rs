@@ -1,4 +1,5 @@
-//! Verifying a certificate on one thread: with its signature, and from the verifier's cache.
+//! Measures how long one thread takes to verify a certificate, both by checking its signature and
+//! by finding it in the verifier's cache.
 
 use std::hint::black_box;
 use std::sync::Arc;

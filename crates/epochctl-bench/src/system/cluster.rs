@@ -89,7 +89,8 @@ impl<S: System> Cluster<S> {
         Channel::connect(&self.nodes.address(node)?).await
     }
 
-    /// A handle for each of `clients` clients of `node`, over a few new connections.
+    /// Returns one connection handle per client, `clients` in all. The handles share a few new
+    /// connections to `node`.
     pub(crate) async fn connect(&self, node: u16, clients: usize) -> Result<Vec<S::Connection>> {
         let mut connections = Vec::new();
         for _ in 0..clients.min(CONNECTIONS_MAX) {
@@ -98,7 +99,7 @@ impl<S: System> Cluster<S> {
         Ok(connections.into_iter().cycle().take(clients).collect())
     }
 
-    /// Clients of the leader, each with a session of its own.
+    /// Creates `count` clients of the leader, and opens a session for each client.
     pub(crate) async fn clients(&self, count: usize) -> Result<Vec<(S::Connection, SessionOf<S>)>> {
         let connections = futures::stream::iter(self.connect(self.leader, count).await?);
         let opens = connections.map(async |mut connection| {

@@ -48,7 +48,8 @@ impl Etcd {
         self.folder.path().join(format!("node{node}.log"))
     }
 
-    /// A command for etcd without this process's `ETCD_*` settings, which may name a real cluster.
+    /// Builds a command for etcd that does not inherit this process's `ETCD_*` variables, because
+    /// they may name a real cluster.
     fn command(&self) -> Command {
         let mut command = launched(&self.launcher, &self.program);
         for (name, _) in std::env::vars_os() {

@@ -1,4 +1,4 @@
-//! A lease table in PostgreSQL, on a primary with one synchronous standby, or alone.
+//! Runs a lease table in PostgreSQL. The primary has either one synchronous standby or no standby.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Acquire and release: the part of a system that a lease table has too.
+//! Defines the traits for acquire and release. Unlike the other calls, these two are also offered
+//! by a lease table in PostgreSQL.
 
 use anyhow::Result;
 
@@ -21,10 +22,11 @@ pub(crate) trait LeaseStore: Sized {
 
     async fn start(settings: &Settings) -> Result<Self>;
 
-    /// Callers that send a request for each call.
+    /// Returns callers that send a separate request for each call.
     async fn callers(&self, count: usize) -> Result<Vec<Self::Caller>>;
 
-    /// Callers whose concurrent calls travel together, if the system's own client does that.
+    /// Returns callers that batch their concurrent calls, if the system's own client library does
+    /// so.
     async fn batching_callers(&self, count: usize) -> Result<Vec<Self::BatchingCaller>>;
 
     /// Lets a load warm up, measures it, and stops it.

@@ -1,4 +1,4 @@
-//! A node's wall clock is wrong.
+//! In these drills, a node's wall clock is wrong.
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::v1::Clock;

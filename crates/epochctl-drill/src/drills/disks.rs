@@ -1,4 +1,4 @@
-//! Disks are full or slow.
+//! In these drills, disks are full or slow.
 
 use anyhow::{Result, ensure};
 use epoch_proto::v1;

@@ -1,4 +1,4 @@
-//! A session with very many scopes expires, and nobody else notices.
+//! In this drill, a session with very many scopes expires. Other clients must not be affected.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Holder A stalls and loses its scopes to B. Then A wakes up and writes, in every order.
+//! In this drill, holder A stalls and loses its scopes to B. Then A wakes up and writes, in every
+//! order.
 
 use std::time::Duration;
 

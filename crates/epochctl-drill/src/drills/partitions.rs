@@ -13,7 +13,8 @@ use tokio::time::timeout;
 use crate::own::OwnCluster;
 use crate::run::Run;
 
-/// Sets what passes on the connections that `node` opens to `peers`, and on those that it accepts.
+/// Sets which traffic the proxies let through between `node` and `peers`. `opened` applies to the
+/// connections that `node` opens, and `accepted` to the connections that it accepts.
 fn disturb(
     own: &OwnCluster,
     node: u64,

@@ -1,4 +1,4 @@
-//! Nodes are killed and paused.
+//! In these drills, nodes are killed and paused.
 
 use anyhow::{Result, ensure};
 use tokio::time::sleep;

@@ -124,7 +124,7 @@ pub(super) async fn plain(run: &mut Run) -> Result<()> {
     Storm::gather(run).await?.drain(run).await
 }
 
-/// The queue is served by a node that knows it only from a snapshot.
+/// Checks that a node can serve the queue when it has learned of that queue only from a snapshot.
 pub(super) async fn across_a_snapshot(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     let [_, absent, _] = own.roles(&mut run.random).await?;
     run.log.fault(format!("follower {absent} is killed"));

@@ -1,8 +1,8 @@
 //! Restarts the nodes of a running cluster with the operator's own command.
 //!
-//! The command may return before the node goes down, or long after it is back. So the next node is
-//! restarted only after this one has a new process, and all have been in step for a while. A node
-//! that merely lags or pauses has not restarted.
+//! The command may return before the node goes down, or long after the node is back. So the next
+//! node is restarted only after this one has a new process, and all nodes have kept up with the
+//! leader's log for a while. A node that merely lags or pauses has not restarted.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -19,7 +19,7 @@ use crate::run::Run;
 use crate::running::{RunningCluster, check_all_up};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// All nodes must be in step for this many polls before the next restart.
+/// All nodes must keep up with the leader's log for this many polls before the next restart.
 const POLLS_STEADY: usize = 8;
 /// How long the command may run, and how long the node may take to return. The time allows for a
 /// pod's start, or for the replay of a large log.

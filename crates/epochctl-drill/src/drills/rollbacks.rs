@@ -19,11 +19,11 @@ use crate::own::OwnCluster;
 use crate::resource::Resource;
 use crate::run::Run;
 
-/// How long to check that no election happens, which is longer than any election takes. The absence
-/// of an election is no condition that could be awaited.
+/// How long the drill waits to confirm that no election happens. This is longer than any election
+/// takes. The wait has a fixed length, because there is no event to wait for.
 const NO_ELECTION_FOR: Duration = Duration::from_secs(2);
 
-/// Copies a stopped node's folder aside, over any earlier copy.
+/// Makes a copy of a stopped node's folder, and replaces any earlier copy.
 fn copy_aside(own: &OwnCluster, id: u64) -> Result<()> {
     let copy = own.folder(id).with_extension("old");
     fs::create_dir_all(&copy)?;

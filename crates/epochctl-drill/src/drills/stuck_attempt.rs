@@ -1,4 +1,5 @@
-//! A job's attempts hang but keep their leases, and arrive out of order, while leaders are killed.
+//! In this drill, a job's attempts arrive out of order, and hang while they keep renewing their
+//! leases. Meanwhile, leaders are killed.
 //!
 //! The attempts open their sessions in the order 1, 3, 2, 5, 4. No lease runs out, so only a
 //! replacement frees a scope.

@@ -1,4 +1,4 @@
-//! The leader's heartbeats get through, but its large log entries do not.
+//! In this drill, the leader's heartbeats get through, but its large log entries do not.
 
 use anyhow::{Result, ensure};
 use epoch_client::v1;

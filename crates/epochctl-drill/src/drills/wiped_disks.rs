@@ -18,7 +18,7 @@ use super::maintenance::transfer_to;
 use crate::own::OwnCluster;
 use crate::run::Run;
 
-/// Far more changes than one replacement takes.
+/// A limit on the number of changes. It is far higher than one replacement needs.
 const CHANGES_MAX: usize = 20;
 /// How many times two concurrent runs of the command are interrupted at a random moment.
 const RANDOM_CUTS: usize = 8;
@@ -108,8 +108,8 @@ async fn adopt_successor(run: &Run, own: &mut OwnCluster, old: u64) -> Result<u6
     Ok(new)
 }
 
-/// `epochctl cluster form --replace` for all nodes. A run keeps nothing in memory for the next run,
-/// so dropping its future is equivalent to killing the command.
+/// Runs the code of `epochctl cluster form --replace` for all nodes. A run keeps nothing in memory
+/// for the next run, so dropping its future is equivalent to killing the command.
 struct FormCommand {
     store: KeyStore,
     goal: Goal,

@@ -63,8 +63,8 @@ fn scaled(value: u64, max: u64, full: u32) -> u32 {
     u32::try_from(share).unwrap_or(full).min(full)
 }
 
-/// The position of a latency on the logarithmic axis. It is 0 up to 0.25 ms, and grows by 16 each
-/// time the latency doubles.
+/// Returns the position of a latency on the logarithmic axis. It is 0 up to 0.25 ms, and grows by
+/// 16 each time the latency doubles.
 fn log_of(us: u64) -> u64 {
     let whole = us.max(256).ilog2();
     u64::from(whole - 8) * 16 + (us.max(256) >> (whole - 4) & 15)
@@ -139,7 +139,7 @@ impl Timeline {
         });
     }
 
-    /// Writes into a span, if the text fits.
+    /// Draws a caption inside the time span from `from` to `until`, if the text fits there.
     fn caption(&mut self, class: &'static str, (from, until): (u64, u64), y: u32, text: String) {
         let room = self.x(until).saturating_sub(self.x(from)) as usize;
         if (text.chars().count() + 1) * CHARACTER_WIDTH <= room {
@@ -259,7 +259,8 @@ impl Timeline {
         self.latency(&slowest, peak(&slowest));
     }
 
-    /// A log scale, with a tick at each power of ten up to the first that is above all bars.
+    /// Draws the latency lane on a logarithmic scale. There is a tick at each power of ten, up to
+    /// the first power that is above all bars.
     fn latency(&mut self, slowest: &[u64], peak_us: u64) {
         let above = LATENCY_TICKS.iter().position(|(us, _)| peak_us <= *us);
         let ticks = &LATENCY_TICKS[..=above.unwrap_or(LATENCY_TICKS.len() - 1)];

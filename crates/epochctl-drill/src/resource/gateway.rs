@@ -1,5 +1,6 @@
-//! The resource as a mail API behind `epoch-gateway`. The API knows no fence: it sends every mail
-//! that reaches it. Its outbox takes the place of the table.
+//! Implements the guarded resource as a mail API behind `epoch-gateway`. The API itself does no
+//! fencing: it sends every mail that reaches it. Its outbox takes the place of the table that the
+//! database resources write to.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The resource as a PostgreSQL server of its own. Each operation has a connection of its own.
+//! Implements the guarded resource with a private PostgreSQL server. Each operation opens its own
+//! connection.
 
 use anyhow::Result;
 use epoch_core::{Reason, SignedBundle};

@@ -1,4 +1,4 @@
-//! The resource as a SQLite file. Each operation has a connection of its own.
+//! Implements the guarded resource with a SQLite file. Each operation opens its own connection.
 
 use std::sync::Arc;
 

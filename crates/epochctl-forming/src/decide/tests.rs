@@ -52,8 +52,9 @@ fn survey(listed: &str) -> Survey {
     survey
 }
 
-/// The step in a cluster with the healthy voters 1 on `a` and 2 on `b`, and node 3 on `c`. `third`
-/// describes node 3 as `ROLE STATE`, and then the disk that its id is bound to, if any.
+/// Returns the step that is chosen in a cluster with the healthy voters 1 on `a` and 2 on `b`, and
+/// node 3 on `c`. `third` describes node 3 as `ROLE STATE`, followed by the disk that its id is
+/// bound to, if any.
 fn step(listed: &str, third: &str, may_replace: bool) -> String {
     let third: Vec<_> = third.split(' ').collect();
     let members = [

@@ -178,7 +178,8 @@ impl Secrets {
         format!("{}-{suffix}", self.name)
     }
 
-    /// A request that conflicts if the Secret exists.
+    /// Builds the request that creates a Secret. It fails with a conflict if the Secret already
+    /// exists.
     fn creation(&self, secret: &str, data: &Value) -> RequestBuilder {
         // Do not set app.kubernetes.io/instance: Argo CD prunes objects that have that label but no
         // template.
@@ -194,7 +195,8 @@ impl Secrets {
         }))
     }
 
-    /// A request that conflicts if the Secret has changed since `object` was read.
+    /// Builds the request that adds `data` to a Secret. It fails with a conflict if the Secret has
+    /// changed since `object` was read.
     fn addition(&self, secret: &str, object: &Value, data: &Value) -> RequestBuilder {
         let version = &object["metadata"]["resourceVersion"];
         let patch = json!({ "metadata": { "resourceVersion": version }, "data": data });

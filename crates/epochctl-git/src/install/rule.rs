@@ -9,7 +9,7 @@ pub struct BranchRule {
     pub(super) scope: String,
 }
 
-/// Why a text is no rule.
+/// The reason why a text cannot be parsed as a rule.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum RuleError {

@@ -2,7 +2,7 @@
 
 use crate::fence::FENCE_REFS;
 
-/// Why no fenced push can be made from these arguments and settings. Nothing was sent.
+/// The reason why a fenced push cannot be made from these arguments and settings. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum PlanError {

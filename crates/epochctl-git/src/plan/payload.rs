@@ -1,4 +1,4 @@
-//! What makes two pushes the same action.
+//! Defines when two pushes count as the same action.
 //!
 //! Invariant: the payload's text never changes, or stored intents would no longer replay, and older
 //! pushers would not replay new ones. Everything else that affects what a push does is in its
@@ -14,13 +14,14 @@ use super::targets::{configured_targets, is_configured_forced, sides};
 use crate::error::RepositoryError;
 use crate::repository::Git;
 
-/// What a push does beyond its payload, as digests. Each is `None` if there is nothing of its kind.
+/// Digests of the effects of a push that its payload does not cover. A field is `None` if the push
+/// has no effect of that kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PushDetails {
-    /// The digest of which refs are forced, and of what the server gets besides the refs.
+    /// A digest that covers which refs are forced, and what is sent to the server besides the refs.
     pub(crate) manner: Option<String>,
-    /// The digest of the refs that the payload does not name: those that a pattern, a setting or a
-    /// tag's short name stands for.
+    /// The digest of the refs that the payload does not name. These are the refs that a pattern, a
+    /// setting or a tag's short name expands to.
     pub(crate) names: Option<String>,
     /// The digest of the [options with which git adds refs](PushPlan::widening_options), and of the
     /// tags that it chooses from. Another clone can have other tags, and still push the same refs.
@@ -28,8 +29,8 @@ pub(crate) struct PushDetails {
 }
 
 impl PushPlan {
-    /// The digest of the push's payload, which lists each target ref with its commit. It does not
-    /// depend on local ref names, so a retry from another clone has the same digest.
+    /// Returns the digest of the push's payload. The payload lists each target ref with its commit.
+    /// It does not depend on local ref names, so a retry from another clone has the same digest.
     pub(crate) async fn payload(&self, git: &Git) -> Result<PayloadDigest, RepositoryError> {
         let mut payload = String::new();
         for refspec in &self.refspecs {
@@ -146,7 +147,8 @@ fn payload_sides<'a>(git: &'a Git, refspec: &'a str) -> (&'a str, &'a str) {
     }
 }
 
-/// The digest of the items, separated by NUL, which no setting or argument can contain.
+/// Returns the digest of the items. They are separated by NUL, because no setting or argument can
+/// contain that character.
 fn digest(items: impl IntoIterator<Item = impl AsRef<str>>) -> Option<String> {
     let mut text = String::new();
     for item in items {

@@ -53,7 +53,8 @@ fn covers(target: &str, prefix: &str) -> bool {
     target.starts_with(prefix) || pattern.is_some_and(|(start, _)| prefix.starts_with(start))
 }
 
-/// The branch's upstream ref, if `push.default` says to push to the upstream. Otherwise `None`.
+/// Returns the branch's upstream ref if `push.default` says to push to the upstream, and otherwise
+/// `None`.
 pub(super) fn upstream_target<'a>(git: &'a Git, source: &str) -> Option<&'a str> {
     let branch = source.trim_start_matches("refs/heads/");
     match git.value("push.default") {
@@ -62,7 +63,7 @@ pub(super) fn upstream_target<'a>(git: &'a Git, source: &str) -> Option<&'a str>
     }
 }
 
-/// Where git's settings may send a source that is given without a target.
+/// For a refspec that has only a source, returns the targets that git's settings may push it to.
 pub(super) fn configured_targets(git: &Git, remote: &str, source: &str) -> Vec<String> {
     let mut targets = Vec::new();
     for name in full_names(source) {
@@ -77,7 +78,7 @@ pub(super) fn configured_targets(git: &Git, remote: &str, source: &str) -> Vec<S
     targets
 }
 
-/// Whether git's settings may force a source that is given without a target.
+/// For a refspec that has only a source, returns whether git's settings may make it a forced push.
 pub(super) fn is_configured_forced(git: &Git, remote: &str, source: &str) -> bool {
     let configured = git.values(&format!("remote.{remote}.push"));
     let mut forced = configured.iter().filter(|refspec| refspec.starts_with('+'));
@@ -89,7 +90,7 @@ fn full_names(source: &str) -> impl Iterator<Item = String> {
     prefixes.map(move |prefix| format!("{prefix}{source}"))
 }
 
-/// Where a refspec sends the ref `name`, if it matches.
+/// If `refspec` matches the ref `name`, returns the target that the ref is pushed to.
 fn target_of(name: &str, refspec: &str) -> Option<String> {
     let (source, target) = sides(refspec);
     let Some((start, end)) = source.split_once('*') else {

@@ -1,10 +1,10 @@
 //! Changes thousands of a remote's refs in one atomic push.
 //!
 //! Git compares each named ref and each explicit lease with all of the server's refs, in every way
-//! that a name can be abbreviated. That takes hours for 100,000 fences. So each ref is a pattern
-//! here, which `--prune` deletes if it has no source, and its lease is a tracking ref of a remote
-//! that exists only for this push. If a pattern matches any other ref, that ref has no lease, and
-//! the push fails.
+//! that a name can be abbreviated. That takes hours for 100,000 fences. So this module passes each
+//! ref as a pattern. `--prune` deletes the ref if the pattern has no source. The ref's lease (its
+//! expected old commit) comes from a tracking ref of a remote that exists only for this push. If a
+//! pattern matches any other ref, that ref has no lease, and the push fails.
 
 use uuid::Uuid;
 

@@ -20,10 +20,11 @@ const PUSH_REFS_MAX: usize = 2_000;
 const FETCH: &str = "fetch --quiet --no-prune --no-tags --refmap= --no-write-fetch-head \
                      --no-recurse-submodules --no-auto-gc --no-write-commit-graph --stdin --";
 
-/// Commits by the names of their refs.
+/// Maps the name of each ref to its commit.
 pub(super) type ListedRefs = BTreeMap<String, String>;
 
-/// A change on the condition that the ref is still `old`. `None` is a missing ref.
+/// A change of one ref, which applies only if the ref is still at `old`. `None` stands for a
+/// missing ref.
 #[derive(Debug, Clone)]
 pub(super) struct RefChange {
     pub(super) name: String,

@@ -19,7 +19,7 @@ pub(super) struct PlannedRef {
 }
 
 impl FencedPush<'_> {
-    /// Whether the remote has all that the push would bring it.
+    /// Returns whether the remote already has everything that the push would send.
     pub(super) async fn is_on_remote(&self) -> Result<bool, PushError> {
         let widening = self.plan.widening_options(self.remote.git);
         let refspecs: Vec<_> = self.plan.refspecs.iter().map(String::as_str).collect();
@@ -39,7 +39,8 @@ impl FencedPush<'_> {
         Ok(true)
     }
 
-    /// The refs that git would change although no refspec names them: followed tags, and pruned refs.
+    /// Returns the refs that git would change although no refspec names them: followed tags, and
+    /// pruned refs.
     pub(super) async fn widened_targets(&self) -> Result<BTreeSet<String>, PushError> {
         let widening = self.plan.widening_options(self.remote.git);
         if widening.is_empty() {
@@ -56,8 +57,8 @@ impl FencedPush<'_> {
         Ok(targets)
     }
 
-    /// The refs that the push would update. Refspecs that delete a ref are left out of the dry run,
-    /// because git lists nothing at all if a ref to be deleted is already gone.
+    /// Returns the refs that the push would update. Refspecs that delete a ref are left out of the
+    /// dry run, because git lists nothing at all if a ref to be deleted is already gone.
     pub(super) async fn planned_updates(
         &self,
         options: &[&str],

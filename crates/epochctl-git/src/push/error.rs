@@ -79,7 +79,7 @@ pub enum PushError {
     OutcomeUnknown(#[from] Doubt),
 }
 
-/// Why it is unknown whether a push has taken effect.
+/// The reason why the outcome of a push is unknown.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Doubt {

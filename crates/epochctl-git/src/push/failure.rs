@@ -14,8 +14,8 @@ const DISCONNECTED: [&str; 5] = [
     "unable to access",
 ];
 
-/// The error for a push that failed for another reason than a competing push. `was_shown` says
-/// whether the user has seen git's output. Only a push with the user's refs shows that output.
+/// Returns the error for a push that failed for another reason than a competing push. `was_shown`
+/// says whether the user has seen git's output. Only a push with the user's refs shows that output.
 pub(super) fn failure(pushed: &GitOutput, seen: &RemoteFence, was_shown: bool) -> PushError {
     let says = |texts: &[&str]| pushed.says(texts);
     let is_stale_fence = |line: &str| line.contains(FENCE_REFS) && line.contains("(stale info)");

@@ -32,7 +32,8 @@ fn parse_file_name(name: &str) -> Option<FenceHeight> {
     })
 }
 
-/// The memory for one certificate's scope and cluster. Epochs of two clusters have no order.
+/// Remembers the highest fence for one certificate's scope and cluster. Each cluster is remembered
+/// separately, because the epochs of two clusters cannot be compared.
 #[derive(Debug)]
 pub(super) struct FenceMemory {
     folder: PathBuf,

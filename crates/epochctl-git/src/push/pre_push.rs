@@ -1,5 +1,5 @@
-//! Settings for one `git push`, and a wrapper that hides those settings and the fence from the
-//! user's `pre-push` hook.
+//! Configures one `git push`, and wraps the user's `pre-push` hook in order to hide those settings
+//! and the fence from it.
 //!
 //! Tools such as pre-commit check only the first ref that they are given. They would check the fence
 //! commit, and pass the branch.

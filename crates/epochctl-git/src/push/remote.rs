@@ -133,9 +133,9 @@ impl<'a> GitRemote<'a> {
         Ok(seen)
     }
 
-    /// A fetch refspec that makes `git push` update the local copies of the fence refs by itself.
-    /// Returns `None` unless the remote has only ordinary fetch refspecs, because git uses only the
-    /// first refspec that matches.
+    /// Returns a fetch refspec that makes `git push` update the local copies of the fence refs by
+    /// itself. Returns `None` unless the remote has only ordinary fetch refspecs, because git uses
+    /// only the first refspec that matches.
     pub(super) fn tracking(&self) -> Option<String> {
         let own = self.git.values(&format!("remote.{}.fetch", self.name));
         let is_ordinary = !own.is_empty()

@@ -1,5 +1,5 @@
-//! Checks that a push whose intent and payload the fence has recorded is the same as the recorded
-//! push.
+//! When the fence has already recorded a push's intent and payload, this module checks that the
+//! push really repeats the recorded push.
 //!
 //! Invariant: a replay is reported only if the first push did all that this one asks for. What has become
 //! of its refs since does not matter: a replay succeeds even if its branch has been merged and deleted.

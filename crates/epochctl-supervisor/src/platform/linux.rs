@@ -21,7 +21,8 @@ fn imitates_macos() -> bool {
     env::var_os("EPOCHD_IMITATE_MACOS").is_some_and(|value| value == "true")
 }
 
-/// Makes this process the parent of its descendants' orphans. Returns whether the system can.
+/// Makes this process adopt any descendant that becomes an orphan. Returns whether the system
+/// supports that.
 pub(crate) fn adopt_orphans() -> io::Result<bool> {
     if imitates_macos() {
         return Ok(false);
@@ -55,7 +56,8 @@ fn ignored_in(status: &str, signals: &[i32]) -> Vec<i32> {
     signals.iter().copied().filter(is_ignored).collect()
 }
 
-/// All processes. `mark` is an entry of the environment, as `NAME=value`.
+/// Lists all processes. A process counts as marked if its environment has the entry `mark`, which
+/// is given as `NAME=value`.
 pub(crate) fn processes(mark: &OsStr) -> Vec<Process> {
     let read = |id| {
         let stat = stat(id).filter(|stat| stat.state != 'Z')?;

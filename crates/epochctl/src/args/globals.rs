@@ -79,8 +79,8 @@ fn endpoints(text: &str) -> Result<EndpointList, EndpointError> {
 }
 
 impl Globals {
-    /// Creates a client for all endpoints. If no endpoint is reachable, one note says why the command
-    /// is slow.
+    /// Creates a client for all endpoints. If no endpoint is reachable, a note is printed once, to
+    /// explain why the command is slow.
     pub(crate) fn client(&self) -> CliResult<Client> {
         let client = self.connect(self.endpoints())?;
         let unreachable = client.unreachable();

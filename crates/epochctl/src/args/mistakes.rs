@@ -1,5 +1,6 @@
-//! Parses the command line, and handles the mistakes that clap only rejects: it accepts a line whose
-//! meaning is clear, and otherwise adds the right spelling to the error.
+//! Parses the command line, and handles mistakes that clap would simply reject. If the meaning of a
+//! rejected line is clear, this module accepts the line. Otherwise it adds the right spelling to
+//! the error.
 //!
 //! Invariant: nothing here runs unless clap has rejected the line, so no valid line changes its meaning.
 
@@ -59,7 +60,8 @@ fn has_argument(command: &Command, id: &str) -> bool {
     command.get_arguments().any(|arg| arg.get_id() == id)
 }
 
-/// Whether `error` rejects the value of the `--wait` of `run` or `acquire`, which is optional.
+/// Returns whether `error` rejects the optional value of `--wait`, in the command `run` or
+/// `acquire`.
 fn is_invalid_wait(error: &Error, command: &Command) -> bool {
     error.kind() == ErrorKind::ValueValidation
         && context(error, ContextKind::InvalidArg).starts_with("--wait")

@@ -38,7 +38,8 @@ impl Redacted {
     }
 }
 
-/// Validates a session id, and returns it in the API's form. `give` begins the error's next step.
+/// Validates a session id, and returns it in the API's form. `give` has the first words of the
+/// advice in the error message.
 fn session_id(given: Option<&Redacted>, give: &str) -> CliResult<String> {
     let next_step = format!("{give} SESSION_ID, or set EPOCHCTL_SESSION");
     let Some(Redacted(text)) = given else {

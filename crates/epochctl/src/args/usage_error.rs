@@ -72,7 +72,7 @@ fn database_urls(line: &str) -> impl Iterator<Item = &str> {
         .filter(|word| word.starts_with("postgres") && word.contains("://"))
 }
 
-/// The error's text without the session ids and database URLs of the command `line`.
+/// Returns the error's text, with the session ids and database URLs that occur in `line` hidden.
 fn redacted(error: &clap::Error, line: &str) -> String {
     let text = error.render().to_string();
     let text = database_urls(line).fold(text, |text, url| text.replace(url, "<a database URL>"));

@@ -26,7 +26,8 @@ pub(crate) fn up_to_a_day(text: &str) -> Result<Duration, String> {
     require(duration, duration <= TTL_MAX, "it must be at most 24h")
 }
 
-/// Ends a value parser: returns `value` if it is valid, and otherwise `rule` as the error.
+/// Performs the last check of a value parser. Returns `value` if it is valid, and otherwise `rule`
+/// as the error.
 pub(crate) fn require<T>(value: T, is_valid: bool, rule: &str) -> Result<T, String> {
     is_valid.then_some(value).ok_or_else(|| rule.to_owned())
 }

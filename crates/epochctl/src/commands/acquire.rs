@@ -146,7 +146,8 @@ async fn wait_until_signal(
     }
 }
 
-/// The error for an interrupted wait. `cancelled` is `None` if the cancellation was abandoned.
+/// Builds the error for an interrupted wait. `cancelled` is `None` if the cancellation was
+/// abandoned.
 fn interrupted(cancelled: Option<Result<(), Error>>, wait: &v1::CancelWaitRequest) -> CliError {
     let message = format!("the wait for {} was interrupted", wait.scope);
     let why = match cancelled {
@@ -190,7 +191,8 @@ fn grant_text(grant: &v1::Grant) -> String {
     ])
 }
 
-/// A request id from the time in microseconds, so that ids rise from one invocation to the next.
+/// Makes a request id from the current time in microseconds, so that ids rise from one invocation
+/// to the next.
 fn request_id_now() -> CliResult<RequestId> {
     let us = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
     RequestId::new(u64::try_from(us).unwrap_or(u64::MAX)).map_err(|error| {

@@ -97,7 +97,8 @@ impl Database {
         Ok(PgConnection::connect_with(&options).await?)
     }
 
-    /// The libpq environment variables with which another process connects to the same socket.
+    /// Returns the libpq environment variables with which another process connects to the same
+    /// socket.
     pub(super) fn variables(&self, user: &str) -> Vec<(&'static str, String)> {
         let address = self.servers.primary.address();
         vec![

@@ -1,4 +1,5 @@
-//! What can explain a slow period: the hypervisor, the disk, and the nodes' snapshots.
+//! Observes the possible causes of a slow period: the hypervisor, the disk, and the nodes'
+//! snapshots.
 
 use std::convert::Infallible;
 use std::path::Path;

@@ -13,7 +13,8 @@ pub(crate) struct LibraryCaller {
 }
 
 impl LibraryCaller {
-    /// A caller for each session, over `clients` new clients of the leader.
+    /// Returns one caller for each session. The callers share a set of new library clients that
+    /// connect to the leader. `clients` is the size of that set.
     pub(crate) fn sharing(
         cluster: &Cluster<Epochd>,
         clients: usize,

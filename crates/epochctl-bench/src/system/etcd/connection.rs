@@ -33,7 +33,8 @@ const HOLDER: &[u8] = b"bench";
 pub(crate) struct EtcdConnection(Channel);
 
 impl EtcdConnection {
-    /// One transaction: if none of the keys exists, puts all of them under the lease.
+    /// Runs one transaction that creates all `keys` under the lease, but only if none of them
+    /// exists yet.
     pub(super) async fn create(&mut self, lease: i64, keys: &[String]) -> Result<TxnResponse> {
         let is_missing = |key: &String| Compare {
             target: TARGET_CREATE,

@@ -1,4 +1,5 @@
-//! Races and failures, on a mock. The package test uses a real API server.
+//! This file tests races and failures against a mock API server. The package test uses a real API
+//! server.
 
 use std::sync::Arc;
 

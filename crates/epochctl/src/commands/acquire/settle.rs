@@ -22,8 +22,9 @@ pub(super) struct SentAcquire<'a> {
 }
 
 impl SentAcquire<'_> {
-    /// Turns the call's `result` into the command's. If an earlier try may still be granted, this
-    /// cancels the request id, and then awaits `repeat`, the same request again, to learn the outcome.
+    /// Turns the call's `result` into the command's result. If an earlier try may still be granted,
+    /// this cancels the request id, and then awaits `repeat`, the same request again, to learn the
+    /// outcome.
     pub(super) async fn settle<T>(
         &self,
         result: Result<T, Error>,

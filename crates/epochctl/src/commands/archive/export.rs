@@ -100,7 +100,8 @@ impl<'a> EarlierArchive<'a> {
         Ok(Self { path, head })
     }
 
-    /// The earlier archive's verified checkpoint, or `None` if it belongs to another log than `origin`.
+    /// Returns the earlier archive's verified checkpoint, or `None` if that archive belongs to a
+    /// different log than `origin`.
     fn end_in(&self, origin: &str, pin: &Pin) -> CliResult<Option<Checkpoint>> {
         let signed = self
             .head
@@ -277,8 +278,8 @@ impl Export<'_> {
         }
     }
 
-    /// Writes a page. In gzip, each page is a member of its own.
-    /// A gzip file may have any number of members (RFC 1952, section 2.2).
+    /// Writes a page. If the archive is compressed, each page becomes a separate gzip member. A
+    /// gzip file may have any number of members (RFC 1952, section 2.2).
     fn put(&self, mut out: &File, text: &str) -> io::Result<()> {
         if self
             .path

@@ -20,7 +20,7 @@ pub(super) fn open(path: &Path) -> CliResult<File> {
     opened.map_err(|error| files::unreadable("archive", path.display(), &error))
 }
 
-/// An archive's text, whether or not gzip has compressed it.
+/// Returns a reader for an archive's text, and decompresses the text if it is in gzip format.
 pub(super) fn text_of(file: File) -> io::Result<Box<dyn BufRead>> {
     // The first byte of gzip's magic number. No JSON text begins with this byte.
     const GZIP: u8 = 0x1f;
