@@ -167,6 +167,11 @@ impl Drill {
         self.running.is_some()
     }
 
+    /// Whether the drill needs `--restart-command` on a cluster that is in use.
+    pub fn needs_restart_command(&self) -> bool {
+        matches!(self.needs, Needs::RestartCommand)
+    }
+
     /// Returns the lock delay for the lock that keeps other drills out. The delay is as long as
     /// this drill's faults can continue after its process has ended.
     pub(crate) fn lock_delay(&self) -> Duration {

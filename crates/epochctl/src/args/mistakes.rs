@@ -105,7 +105,11 @@ fn explained(mut error: Error, command: &Command, given: &ArgMatches) -> Error {
 }
 
 fn tip(error: &Error, command: &Command, given: &ArgMatches) -> Option<&'static str> {
-    if is_invalid_wait(error, command) {
+    // A bare number only lacks its unit, which the error already says.
+    let is_number = context(error, ContextKind::InvalidValue)
+        .parse::<f64>()
+        .is_ok();
+    if is_invalid_wait(error, command) && !is_number {
         return Some("for the longest wait, write --wait after the scope, without a value");
     }
     if error.kind() != ErrorKind::UnknownArgument {
@@ -183,6 +187,7 @@ mod tests {
                 "EPOCHCTL_SESSION",
             ),
             ("record clear --prefix a/ b/", "write --prefix"),
+            ("run jobs/7 --wait 5 -- true", "after the scope"),
             ("cluster form --keys k --wait host", "after the scope"),
         ] {
             let text = parse(line).unwrap_err().to_string();

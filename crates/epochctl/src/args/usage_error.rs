@@ -21,6 +21,7 @@ pub(crate) fn usage_error(mut error: clap::Error) -> ExitCode {
     let line = args.collect::<Vec<_>>().join(" ");
     let is_harmless = session_ids(&line)
         .chain(database_urls(&line))
+        .chain(tokens(&line))
         .next()
         .is_none()
         && !line.contains(escape::is_unsafe);
@@ -47,6 +48,13 @@ fn hide_unexpected_secret(error: &mut clap::Error) {
             );
         }
     }
+}
+
+/// Returns the words of `line` that are epochd's bearer tokens or JWTs, whichever flag they follow.
+fn tokens(line: &str) -> impl Iterator<Item = &str> {
+    let is_token = |word: &&str| word.starts_with("epochd_") || word.starts_with("eyJ");
+    let words = line.split([' ', '=', ',', '\n', '\r']);
+    words.filter(is_token).filter(|word| looks_secret(word))
 }
 
 /// Removes the global options from a usage line. clap lists options that come from the environment as
@@ -76,6 +84,7 @@ fn database_urls(line: &str) -> impl Iterator<Item = &str> {
 fn redacted(error: &clap::Error, line: &str) -> String {
     let text = error.render().to_string();
     let text = database_urls(line).fold(text, |text, url| text.replace(url, "<a database URL>"));
+    let text = tokens(line).fold(text, |text, token| text.replace(token, "<a secret>"));
     session_ids(line).fold(text, |text, id| text.replace(id, "<a session id>"))
 }
 

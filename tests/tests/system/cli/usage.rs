@@ -22,6 +22,7 @@ async fn a_usage_error_exits_with_two_names_its_cause_and_repeats_no_session_id(
         ("acquire a b --session $ID --wait 1s", "--wait"),
         ("acquire a b --session $ID --reissue", "--reissue"),
         ("watch", "--prefix"),
+        ("drill run node-restart --cluster", "and --restart-command"),
         (
             "run s --open-id 2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a12 -- true",
             "--holder",
@@ -110,6 +111,8 @@ async fn a_secret_in_place_of_its_files_name_is_not_printed() -> Result<()> {
             "looks like a secret",
         ),
         ("epochctl status $", token, "<a secret>"),
+        ("epochctl status --endpoints $", token, "<a secret>"),
+        ("epochctl run s --wait=$ -- true", token, "<a secret>"),
         ("epochctl status --cert cert --key $", pem, "<a secret>"),
         (
             "epochctl status --cert cert --key=$",

@@ -88,7 +88,7 @@ impl RunningArgs {
 
     /// Returns the error for a command line that lacks required flags. The error names each missing
     /// flag and its purpose.
-    fn incomplete(&self) -> CliError {
+    fn incomplete(&self, needs_restart_command: bool) -> CliError {
         let required = [
             (
                 self.cluster,
@@ -102,6 +102,10 @@ impl RunningArgs {
                 self.pin.is_some(),
                 "--pin (drills verify every certificate; `epochctl key pin --root FILE` prints it)",
             ),
+            (
+                self.restart_command.is_some() || !needs_restart_command,
+                "--restart-command (a shell command that restarts one node)",
+            ),
         ];
         let missing = required.iter().filter(|(is_given, _)| !is_given);
         let missing = joined(missing.map(|(_, flag)| flag), " and ");
@@ -111,12 +115,12 @@ impl RunningArgs {
         )
     }
 
-    fn target(self, cli: &Globals) -> CliResult<Target> {
+    fn target(self, cli: &Globals, needs_restart_command: bool) -> CliResult<Target> {
         let pin = self
             .pin
             .clone()
             .filter(|_| self.cluster && self.accept_disruption);
-        let pin = pin.ok_or_else(|| self.incomplete())?;
+        let pin = pin.ok_or_else(|| self.incomplete(needs_restart_command))?;
         let prefix = self
             .prefix
             .map_or("drill/".to_owned(), |prefix| prefix.to_string());
@@ -227,8 +231,10 @@ impl DrillRunArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
         crate::local_run::require_linux("drill run")?;
         let drills = chosen(&self.names, self.running.cluster)?;
+        let mut named = drills.iter().filter(|(_, is_named)| *is_named);
+        let needs_restart_command = named.any(|(drill, _)| drill.needs_restart_command());
         let target = match self.running.is_given() && self.epochd.is_none() {
-            true => self.running.target(cli)?,
+            true => self.running.target(cli, needs_restart_command)?,
             false => Target::Own(find_program("epochd", self.epochd)?),
         };
         for (drill, _) in drills.iter().filter(|(_, is_named)| *is_named) {

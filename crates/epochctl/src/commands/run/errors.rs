@@ -6,6 +6,9 @@ use epochctl_supervisor::StartError;
 
 use crate::exit::{CliError, RUN_CANNOT_EXECUTE, RUN_FAILED, RUN_LOST, RUN_NOT_FOUND};
 
+/// The advice after a loss. A reason's usual advice is to open a session, which `run` does itself.
+const AFTER_LOSS: &str = "the command was stopped; if its work is still needed, run it again";
+
 pub(super) fn run_failed(error: impl Into<CliError>) -> CliError {
     error.into().with_code(RUN_FAILED)
 }
@@ -22,6 +25,10 @@ pub(super) fn not_acquired(error: Error) -> CliError {
         Some(Reason::RequestIdReused) => {
             "give the --holder, --ttl, --stall-limit, --task and --attempt that the session of this \
              --open-id was opened with, or wait until it has expired"
+        }
+        Some(Reason::PermissionDenied) => {
+            "`epochctl whoami` shows which scopes you may acquire; a --holder must begin with your \
+             principal, or be left out"
         }
         Some(_) | None => return run_failed(error),
     };
@@ -58,7 +65,7 @@ pub(super) fn lost(grant: &Grant, loss: GrantLoss, has_open_id: bool) -> CliErro
     let message = format!("{scope} was lost while the command ran: {loss}");
     let error = CliError::refused(reason, message).with_code(RUN_LOST);
     if !has_open_id || loss != GrantLoss::Superseded {
-        return error;
+        return error.with_next_step(AFTER_LOSS);
     }
     error.with_next_step(
         "if no operator revoked it, another `run` with the same open id has taken it: give each \
@@ -74,5 +81,7 @@ pub(super) fn ran_out(grant: &Grant) -> CliError {
     };
     let scope = grant.scope();
     let message = format!("{scope} was given up while the command ran: {why}");
-    CliError::refused(Reason::SessionExpired, message).with_code(RUN_LOST)
+    CliError::refused(Reason::SessionExpired, message)
+        .with_code(RUN_LOST)
+        .with_next_step(AFTER_LOSS)
 }
