@@ -238,6 +238,7 @@ test('kyselyDialect refuses anything but a pool, and a dialect that is built on 
   const onOuterPool = () => new PostgresDialect({ pool });
   assert.throws(() => kyselyDialect(onOuterPool(), onOuterPool), /UsageError.*a pool of pg or postgres.js first/);
   assert.throws(() => kyselyDialect(pool, onOuterPool() as never), /UsageError.*a function last/);
+  assert.throws(() => kyselyDialect(pool, (() => undefined) as never), /UsageError.*must return a dialect/);
   await using g = await client.grant(subject().scope);
   const db = new Kysely({ dialect: kyselyDialect(pool, onOuterPool) });
   await assert.rejects(g.transaction(db, ignore), /UsageError.*does not use the pool/);

@@ -68,6 +68,9 @@ export function kyselyDialect<P extends object, D extends KyselyDialect>(
     throw new UsageError(`kyselyDialect takes a function last, not ${kindOf(create)}; write ${EXAMPLE}`);
   }
   const dialect = create(wrapped);
+  if (typeof (dialect as Partial<KyselyDialect> | undefined)?.createDriver !== 'function') {
+    throw new UsageError(`kyselyDialect's function must return a dialect, not ${kindOf(dialect)}; write ${EXAMPLE}`);
+  }
   return {
     createDriver: () => answerPlaceholders(dialect.createDriver() as KyselyDriver, state),
     createQueryCompiler: () => dialect.createQueryCompiler(),
