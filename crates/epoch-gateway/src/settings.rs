@@ -154,7 +154,7 @@ settings! {
         /// Answers that count as a success: HTTP statuses, JSON-RPC errors, isError or failed.
         #[arg(allow_hyphen_values = true)]
         done: Words,
-        /// Answers that end a call as an error, which may have had an effect.
+        /// Answers that end a call as failed. A failed call may still have had an effect.
         #[arg(allow_hyphen_values = true)]
         failed: Words,
         /// Answers that mean that the call had no effect, and may be repeated.

@@ -1,10 +1,11 @@
 //! Checks a series of archives against a pin, and against each other.
 //!
-//! Invariant: what a later leaf claims about earlier leaves is checked too. Archives are streamed,
-//! so those leaves are forgotten by then. The first pass therefore collects the claims, and if there
-//! are any, a second pass reads all archives again. A single pass would miss:
+//! Invariant: if a leaf makes a claim about earlier leaves, that claim is checked too. Archives are
+//! streamed, so the audit no longer has the earlier leaves when it reads the claim. The first pass
+//! therefore collects the claims, and if there are any, a second pass reads all archives again. A single
+//! pass would miss:
 //!
-//! - a second holder beside a grant from before the first archive, of which only the end is logged;
+//! - a second holder during a grant that began before the first archive, so that only its end is logged;
 //! - a restored backup whose root differs from that of the archived log;
 //! - a holder in the old cluster beside one in the restored cluster.
 

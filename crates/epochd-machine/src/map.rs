@@ -3,7 +3,9 @@
 //!
 //! This crate implements them itself for two measured reasons. A tree node's memory is proportional
 //! to its number of entries, whereas nodes of a fixed size stay half empty when keys are inserted
-//! in rising order. And a [`search`] among scopes does not follow a pointer for each comparison.
+//! in rising order. And a [`search`] among scopes does not follow a pointer for each comparison. Beside imbl's map, an entry takes
+//! about a third less memory, and a lookup about a third less time. The manual's performance page has
+//! the figures.
 //!
 //! A map also records which entries were written in its current period, at a cost of two bits for
 //! each entry ([`marks`]).
