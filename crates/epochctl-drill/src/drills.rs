@@ -181,14 +181,18 @@ impl Drill {
         }
     }
 
+    /// Explains why the drill can run on no cluster that is in use. Returns `None` if it can.
+    pub fn unfit_for_running(&self) -> Option<String> {
+        let why = "it would harm a cluster that is in use, so it runs only without --cluster";
+        (!self.runs_on_running()).then(|| why.to_owned())
+    }
+
     /// Explains why the drill cannot run on `target`, and what would help. Returns `None` if the
     /// drill can run.
     pub fn unfit_for(&self, target: &Target) -> Option<String> {
         let why = match (target, self.needs) {
             (Target::Own(_), _) if !self.runs_on_own() => "it runs only with --cluster",
-            (Target::Running(_), _) if !self.runs_on_running() => {
-                "it would harm a cluster that is in use, so it runs only without --cluster"
-            }
+            (Target::Running(_), _) if !self.runs_on_running() => return self.unfit_for_running(),
             (Target::Running(cluster), Needs::RestartCommand)
                 if cluster.restart_command.is_none() =>
             {

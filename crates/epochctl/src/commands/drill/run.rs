@@ -227,21 +227,31 @@ fn error_of(drill: &Drill, why: NotRun) -> CliError {
     }
 }
 
+/// Fails for the first of `drills` for which `why_unfit` gives a reason.
+fn refuse_unfit(drills: &[&Drill], why_unfit: impl Fn(&Drill) -> Option<String>) -> CliResult {
+    for drill in drills {
+        if let Some(why) = why_unfit(drill) {
+            return Err(error_of(drill, NotRun::Unfit(why)));
+        }
+    }
+    Ok(())
+}
+
 impl DrillRunArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
         crate::local_run::require_linux("drill run")?;
         let drills = chosen(&self.names, self.running.cluster)?;
-        let mut named = drills.iter().filter(|(_, is_named)| *is_named);
-        let needs_restart_command = named.any(|(drill, _)| drill.needs_restart_command());
-        let target = match self.running.is_given() && self.epochd.is_none() {
-            true => self.running.target(cli, needs_restart_command)?,
-            false => Target::Own(find_program("epochd", self.epochd)?),
+        let named = drills.iter().filter(|(_, is_named)| *is_named);
+        let named: Vec<_> = named.map(|(drill, _)| *drill).collect();
+        let target = if self.running.is_given() && self.epochd.is_none() {
+            // Refuse first, so that nobody looks up a pin for a drill that cannot run there.
+            refuse_unfit(&named, Drill::unfit_for_running)?;
+            let needs_restart_command = named.iter().any(|drill| drill.needs_restart_command());
+            self.running.target(cli, needs_restart_command)?
+        } else {
+            Target::Own(find_program("epochd", self.epochd)?)
         };
-        for (drill, _) in drills.iter().filter(|(_, is_named)| *is_named) {
-            if let Some(why) = drill.unfit_for(&target) {
-                return Err(error_of(drill, NotRun::Unfit(why)));
-            }
-        }
+        refuse_unfit(&named, |drill| drill.unfit_for(&target))?;
         let bar = progress_bar("{spinner} {bar:30} {pos}/{len} {elapsed} {prefix}\n  {wide_msg}");
         let steps = bar.clone();
         let settings = Settings {
@@ -389,5 +399,16 @@ mod tests {
                 assert_eq!(error.message.contains(flag), is_missing, "{error:?}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_drill_that_would_harm_a_running_cluster_is_refused_before_flags_are_asked_for() {
+        let args = parse("drill run leader-kill --cluster").unwrap();
+        let CtlCommand::Drill(drill) = args.command else {
+            panic!("not drill")
+        };
+        let error = drill.run(&args.globals).await.unwrap_err();
+        assert_eq!(error.code, USAGE);
+        assert!(error.message.contains("would harm a cluster"), "{error:?}");
     }
 }
