@@ -26,8 +26,8 @@ pub struct BundleKey {
     pub node: NodeId,
     /// The node's public key.
     pub key: VerifyingKey,
-    /// When the key first appeared in a bundle, in seconds since 1970. The node starts to sign with
-    /// the key `max_age` after this time. With 0, it signs at once.
+    /// When the node starts to sign with the key, in seconds since 1970. The cluster sets this time
+    /// to `max_age` after the key first appears in a bundle. With 0, the node signs at once.
     pub since_s: u64,
 }
 

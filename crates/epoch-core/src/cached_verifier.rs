@@ -16,7 +16,7 @@ use crate::trust::Trust;
 use crate::trust_error::TrustError;
 use crate::verify::{Verifier, VerifyError};
 
-/// Most certificates in the cache.
+/// The maximum number of certificates in the cache.
 pub const CACHED_CERTIFICATES_MAX: usize = 16_384;
 /// The most bytes of tokens that the cache holds. Their parsed claims take about twice that much
 /// memory in addition.

@@ -12,7 +12,7 @@ use crate::encoding::{self, encode};
 use crate::json::{self, JsonObject};
 use crate::keys::{KeyId, VerifyingKey};
 
-/// Most keys that may sign one payload: one for each node of the largest cluster.
+/// The maximum number of keys that sign one payload: one for each node of the largest cluster.
 pub const PARTS_MAX: usize = 9;
 /// A raw Ed25519 signature.
 pub type Signature = [u8; 64];

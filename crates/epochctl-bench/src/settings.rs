@@ -128,7 +128,7 @@ impl Settings {
 ///
 /// strace interrupts a new thread at every system call, until the thread makes one of the traced
 /// calls. If only `fdatasync` were traced, a thread that never flushes would stay slow. So the
-/// command also traces the system calls with which glibc, Rust and Go start a thread.
+/// command also traces the first system calls that a new glibc, Rust or Go thread makes.
 fn slowing_flushes(by: Duration) -> Vec<OsString> {
     let strace = format!(
         "strace -D -f -qq --seccomp-bpf -o /dev/null -e signal=none \

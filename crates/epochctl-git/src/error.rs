@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use epoch_core::{NameError, PinError, Scope, StoredTrustError};
 
-/// Why a repository, or what the guard stores in it, cannot be used. `name` is that of a ref.
+/// Why a repository, or what the guard stores in it, cannot be used. The variants' field `name`
+/// holds the name of a git ref.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum RepositoryError {

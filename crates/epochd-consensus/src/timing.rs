@@ -246,9 +246,9 @@ pub(crate) const FETCH_PAUSE_MAX: Duration = ms(5_000);
 
 // Catching up.
 
-/// A node has caught up once it reaches a commit index within this time of its announcement, plus
-/// the time of [`CAUGHT_UP_COMMITS`] commits. This allows for an older peer, whose position is
-/// known only from pings, and therefore late.
+/// A node has caught up once it reaches a commit index soon after the leader announced that index.
+/// "Soon" is this time plus the time of [`CAUGHT_UP_COMMITS`] commits. The margin allows for an
+/// older peer. Such a peer reports its position only in pings, so the report comes late.
 pub(crate) const CAUGHT_UP_WITHIN: Duration = ms(400);
 /// How many commit times a caught-up follower may lag by. An entry waits for the running append,
 /// for its own append, and for the append that announces its commit.

@@ -33,8 +33,8 @@ impl RefetchLimiter {
         }
     }
 
-    /// Requests a fetch, and returns the number of the fetch to wait for. During the cool-down that
-    /// is the previous on-demand fetch, which may have finished.
+    /// Requests a fetch, and returns the number of the fetch to wait for. During the cool-down, no
+    /// fetch is requested. The number is then the previous on-demand fetch's, which may have finished.
     pub(super) fn request(&self) -> u64 {
         let mut state = lock(&self.state);
         match state.last {

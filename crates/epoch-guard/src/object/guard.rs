@@ -341,7 +341,7 @@ impl ObjectGuard {
 
     /// Sets for how long intents are replayed, for all scopes and writers of this store.
     pub async fn set_intent_age(&self, age: IntentLifetime) -> Result<(), ObjectError> {
-        // Read before the probe writes, because some stores create a misspelled bucket on a write.
+        // Read first. The probe is a write, and if the bucket's name has a typo, some stores create that bucket.
         self.retention().await?;
         self.location.probe(RETENTION_FOLDER).await?;
         retention::update(self.location.store(), |retention| {
@@ -484,7 +484,7 @@ impl ObjectGuard {
     }
 
     async fn read_for_write(&self, scope: &Scope) -> Result<ReadPointer, ObjectError> {
-        // Read before the probe writes, because some stores create a misspelled bucket on a write.
+        // Read first. The probe is a write, and if the bucket's name has a typo, some stores create that bucket.
         let folder = stored_name(scope);
         let read = ReadPointer::of(self.location.store(), &folder).await?;
         let mut probed_at = self.probed_at.lock().await;

@@ -23,7 +23,7 @@ pub struct SqliteSettings {
     pub intents_per_scope_max: u64,
     /// Longest outcome a write may return, in bytes: it is stored for replays.
     pub outcome_bytes_max: usize,
-    /// Most refusals kept. The oldest are deleted first.
+    /// The maximum number of refusals to keep. The oldest are deleted first.
     pub refusals_max: u64,
     /// How long to wait for another writer, in milliseconds. The guard sets it on each connection
     /// that it is given.

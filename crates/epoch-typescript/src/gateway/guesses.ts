@@ -5,9 +5,10 @@
 // scale(3) after scale(0) would report 3 and leave 0.
 //
 // The retry of a whole task repeats calls too. So within a task, the n-th equal call has the same id in each
-// attempt. No id may be skipped, or the next attempt would run the call again under the skipped id. If it is
-// unknown whether a call has used up its id, the next equal call borrows that id. If the gateway answers with
-// a replay, the id was used up, and the borrowing call is sent again with the next id.
+// attempt. That holds only if calls use their ids without a gap: the next attempt would run a call again
+// under an id that this attempt left unused. So if a call's outcome is unknown, the next equal call borrows
+// its id. A replay from the gateway then shows that the first call did use the id, and the second call is
+// sent again with a new one.
 //
 // The test cases are in `tests/guesses.txt`.
 

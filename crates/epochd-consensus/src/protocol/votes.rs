@@ -1,10 +1,14 @@
 //! Decides when this node has won an election.
 //!
-//! Invariant: a candidate wins only with a quorum of votes that are all *fresh* at the same moment. A
-//! vote is fresh if its latest request meets two conditions: it was sent within the last
-//! [`VOTE_COUNTS_FOR`], and it was sent no more than [`VOTES_APART_MAX`] before the first arrival of
-//! any other vote. The voter that granted an older vote may have been rolled back, finished its quiet
-//! second and voted again. Two leaders could then issue the same epoch.
+//! Invariant: a candidate wins only with a quorum of votes that are all *fresh* at the same moment.
+//! A vote's age counts from when the candidate sent the latest request that the voter granted. The
+//! vote is fresh if both of these hold:
+//!
+//! - It is younger than [`VOTE_COUNTS_FOR`].
+//! - It was at most [`VOTES_APART_MAX`] old when each of the other votes first arrived.
+//!
+//! If a vote is not fresh, its voter may have been rolled back, finished its quiet second and voted
+//! again. Two leaders could then issue the same epoch.
 //!
 //! A voter answers only after its flush, so on a slow disk its vote is stale when it arrives. The
 //! candidate therefore repeats the request (`peers/client.rs`), and the second answer needs no

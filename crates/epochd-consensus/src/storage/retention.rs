@@ -90,7 +90,8 @@ impl Retention {
     /// all write their states at the same time. A node therefore waits while a peer is writing, but
     /// only until the log has grown by twice `growth`.
     fn is_due(&self, index: Option<u64>, growth: u64) -> bool {
-        // Uncommitted entries count as growth, but the same state need not be written again.
+        // Uncommitted entries make the log grow without changing the state. If no entry was applied
+        // after `index`, there is no new state to write.
         if self.consensus.state.last_applied().map(|id| id.index) <= index {
             return false;
         }

@@ -132,8 +132,8 @@ mod optimised {
     async fn connections() -> Result<()> {
         let mut rig = Rig::start().await?;
         let (address, mut open) = (&rig.cluster.addresses(rig.leader())?[0], Vec::new());
-        // Open more proven connections (those with an admitted call) than a node keeps, so that the
-        // last connections displace each other.
+        // Open more connections than a node keeps as proven (an admitted call proves a connection).
+        // The last connections then stay unproven, and displace each other.
         for _ in 0..client_sockets()? {
             open.push_mut(RawStreams::to(address).await?)
                 .prove()
