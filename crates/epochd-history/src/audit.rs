@@ -26,8 +26,9 @@ use crate::ArchiveError;
 /// Checks archives, oldest first. Each archive may be opened twice. Returns one result for each
 /// log.
 ///
-/// # Errors Returns the first archive that fails, and why. If two holders in different logs overlap,
-/// the error names the last archive.
+/// # Errors
+/// Returns the first archive that fails, and why. If two holders in different logs overlap, the
+/// error names the last archive.
 pub fn audit<'a, A, R: BufRead>(
     pin: &Pin,
     archives: &'a [A],

@@ -191,7 +191,7 @@ impl State {
     }
 
     /// Returns each node's newest key that has begun to sign. A key counts only if a bundle of the
-    /// chain listed it when its start time came.
+    /// chain listed it at or after its start time.
     fn newest_begun(&self, now_s: u64) -> BTreeMap<NodeId, (u64, [u8; 32])> {
         let mut newest = BTreeMap::new();
         let mut chain = self.bundles_after(0).map(SignedBundle::bundle).peekable();

@@ -69,7 +69,7 @@ impl Api {
     }
 }
 
-/// Whether some operator will still have a token that never expires once `change` is applied.
+/// Whether `operator` will still have a token that never expires once `change` is applied.
 fn has_permanent_token(
     state: &State,
     operator: &Principal,

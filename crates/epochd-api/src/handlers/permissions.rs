@@ -182,8 +182,8 @@ impl Api {
     }
 }
 
-/// Converts the limits in a request to the state machine's type. The result has only the fields that
-/// the cluster's current `format` supports, because a proposal may contain no others.
+/// Converts the limits in a request to the state machine's type. A proposal may use only the fields of
+/// the cluster's current `format`, so the caller must have checked that `format` allows `record_bytes`.
 fn limits_of(limits: Option<&v1::Limits>, format: Format) -> Limits {
     let Some(limits) = limits.filter(|limits| **limits != v1::Limits::default()) else {
         return Limits::default();

@@ -138,8 +138,8 @@ impl Api {
         write.is_call_id &= self.node.state.read().format() >= Format::FOURTH;
         epochd_consensus::plant!(RecordWritesUnordered => write.request_id = None);
         match self.propose(write.clone()).await {
-            // Before format 4, a delete stores its intent id. If that takes more space than the deleted
-            // value frees, a cluster at its record limit refuses the delete. The refusal proves that
+            // A delete stores its intent id. Before format 4, a cluster at its record limit refuses the
+            // delete if that id takes more space than the deleted value frees. The refusal proves that
             // the delete is not a replay, so propose it again without the intent id. It then needs no
             // space.
             Err(error) if error.reason == Reason::RecordLimit && write.value.is_none() => {
