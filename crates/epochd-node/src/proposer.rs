@@ -43,8 +43,9 @@ const RETURN_WITHIN: RangeInclusive<Duration> =
 pub enum Urgency {
     /// The command starts a batch at once.
     Now,
-    /// The command does not start a batch, but joins the next one. Its caller will have to wait
-    /// anyway, and a batch for this command alone would delay the next command.
+    /// The command waits up to `PATIENCE` for an urgent command to start a batch, and otherwise
+    /// starts one itself. Its caller will have to wait anyway, and a batch for this command alone
+    /// would delay the next command.
     WithNext,
 }
 

@@ -58,7 +58,8 @@ async fn three_nodes_serve_from_one_process_and_keep_their_data() -> Result<()> 
 }
 
 /// Except in the first round, the stop signal is sent when one node is listening and the others are
-/// still starting. So it interrupts the start at a different point in each round.
+/// still starting. The step that the signal interrupts depends on timing, so it can differ from
+/// round to round.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test system"]
 async fn an_ephemeral_cluster_leaves_nothing_behind_even_if_stopped_while_starting() -> Result<()> {

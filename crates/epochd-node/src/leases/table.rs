@@ -252,8 +252,8 @@ mod tests {
         }
     }
 
-    /// Builds the leases of a leader that took over at 10 s. They hold one session, whose TTL is 1
-    /// s.
+    /// Builds the leases of a leader that took over at 10 s. They hold one session, whose TTL is
+    /// 1 s.
     fn leases(renewed: Option<u64>) -> Leases {
         let mut leases = Leases::default();
         leases.begin(LEADERSHIP, ms(10_000));

@@ -66,9 +66,9 @@ impl SyncedMark {
     }
 
     /// Opens the file, then writes and syncs `frame`, the log's last frame number. The file has two
-    /// slots. If the previous process died during a write, it tore the slot that `frame` uses. That
-    /// slot must be valid on disk again before the other slot is written, or a second crash could
-    /// leave both invalid.
+    /// slots. If the previous process died while it was writing a slot, that was the slot that
+    /// `frame` uses, and it may be torn. That slot must be valid on disk again before the other
+    /// slot is written, or a second crash could leave both invalid.
     pub(super) fn open(fs: &dyn FileSystem, folder: &Path, frame: u64) -> Result<Self, DiskError> {
         let path = folder.join(MARK_NAME);
         let file = fs.open(&path).during("open", &path)?;

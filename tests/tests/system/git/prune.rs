@@ -12,7 +12,7 @@ use crate::writers::pruning::{self, PRUNE, PrunedSite};
 use crate::writers::{Site as _, Writer};
 
 impl PrunedSite for GitSite {
-    /// Runs an operator's command. The command runs on the server's repository if that repository
+    /// Builds an operator's command. The command runs on the server's repository if that repository
     /// has the hook, and otherwise from a clone.
     fn operate(&self, shell: &Shell, args: &str) -> Result<Command> {
         let server = self.server.bare().path();

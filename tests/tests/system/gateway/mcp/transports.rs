@@ -51,8 +51,9 @@ async fn headers_must_agree(site: &Site, wire: &mut Http) -> Result<()> {
         (4, 0)
     );
 
-    // Every request below has the same payload and idempotency key, but each is forwarded. Only the
-    // last one, whose status 500 leaves it in doubt, blocks the next request.
+    // Every request below has the same payload and idempotency key, but the gateway forwards each
+    // request of the loop. Only the loop's last request, whose status 500 leaves it in doubt,
+    // blocks the next request.
     let write = uncertified("send", "headers");
     let post = || {
         let request = wire

@@ -57,7 +57,8 @@ pub(super) fn agent_id(site: &Site) -> Result<u32> {
     Ok(fs::read_to_string(site.path("agent"))?.trim().parse()?)
 }
 
-/// Starts an agent and its wrapper. They run under one `epochctl run` for each of `scopes`.
+/// Builds the command that starts an agent and its wrapper. They run under one `epochctl run` for
+/// each of `scopes`.
 pub(super) fn under_run(site: &Site, scopes: &[&str], flags: &str) -> Result<Command> {
     let wrapper = site.command(format!("{STDIO} {flags}"))?.into_std();
     let mut run = Command::new("env");
