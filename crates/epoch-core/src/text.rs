@@ -44,7 +44,7 @@ pub fn trimmed(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text).trim()
 }
 
-/// A file name without an extension is assumed to be a token if it has at least this many
+/// A file name without an extension can be taken for a token only if it has at least this many
 /// characters.
 const SECRET_CHARACTERS_MIN: usize = 32;
 

@@ -64,8 +64,9 @@ impl Client {
         }
     }
 
-    /// Calls `send` with a request id above `last_id`. Whenever the cluster refuses because another
-    /// write has used a higher id, this calls `send` again with a new id. The last id sent is left
+    /// Calls `send` with a request id above `last_id`. If the cluster refuses because another write
+    /// has used a higher id, this calls `send` again with a new id. It gives up at the deadline, if
+    /// no higher id is left, or if an earlier try may have taken effect. The last id sent is left
     /// in `last_id`, even if the future is cancelled.
     async fn write_above<T, F: Future<Output = Result<T, Error>>>(
         &self,

@@ -30,8 +30,9 @@ use crate::refusal::{Refusal, Result};
 
 /// How often a call's lease is renewed. Several renewals can fail before the lease ends.
 const RENEW_EVERY: Duration = Duration::from_millis(CALL_LEASE_MS / 5);
-/// How long the gateway keeps waiting for the answer to a call that has timed out. It also bounds
-/// how long `withdraw` looks for a call whose commit was not confirmed.
+/// How long the gateway keeps waiting for the answer to a call that has timed out, unless the rule
+/// sets `idempotent_for`. This time also bounds how long `withdraw` looks for a call whose commit
+/// was not confirmed.
 const LINGER: Duration = Duration::from_secs(300);
 
 impl Gate {

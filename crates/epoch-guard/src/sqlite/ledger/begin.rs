@@ -178,7 +178,8 @@ impl LedgerBatch<'_> {
         }
     }
 
-    /// Decides on a call whose intent has not taken effect yet.
+    /// Decides on a call whose intent is not recorded as done. An earlier call of that intent may
+    /// still have had an effect, if it has failed or is open.
     fn decide_unused(
         &self,
         entry: &Entry,
