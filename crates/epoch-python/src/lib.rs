@@ -88,7 +88,8 @@ fn check_prefix(text: &str) -> Result<(), ErrorDetail> {
     sqlite_format::check_prefix(text).map_err(ErrorDetail::usage)
 }
 
-/// Returns the name of the PostgreSQL guard's schema, quoted for SQL where necessary.
+/// Returns the name of the PostgreSQL guard's schema for use in SQL. Any name but the default is
+/// quoted.
 #[pyfunction]
 fn quoted_schema(name: &str) -> Result<String, ErrorDetail> {
     let schema: postgres::Schema = name.parse().map_err(ErrorDetail::usage)?;

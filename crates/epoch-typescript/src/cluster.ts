@@ -42,8 +42,8 @@ export class Cluster {
     const limitMs = Math.min(limits.deadlineMs ?? Infinity, this.settings.deadlineMs);
     const send = async () => {
       requireRealTicks();
-      // The deadline includes time spent queued at the gate, but restarts whenever the cluster answers another
-      // call.
+      // Time in the gate's queue counts against the deadline, but only the time since the cluster last answered
+      // another call. Once this call is sent, other answers no longer extend its deadline.
       const deadlineMs = Math.max(Math.max(startMs, this.#servedMs) + limitMs - nowMs(), LAST_CHANCE_MS);
       const answer = await call<T>(this.pool, request, { ...limits, deadlineMs });
       this.#servedMs = nowMs();

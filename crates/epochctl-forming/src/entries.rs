@@ -11,8 +11,8 @@ use crate::{FormError, KeyStore};
 
 const SECRET: &str = "forming-secret";
 const TICKET: &str = "ticket";
-/// The root key's entry. The root key signs the first trust bundle. It signs a later bundle only if
-/// too few nodes are left to sign it.
+/// The root key's entry. The root key signs the first trust bundle. It also signs any later bundle
+/// that too few nodes are left to sign.
 pub const ROOT_KEY: &str = "root-key.json";
 /// The operator's token.
 pub const OPERATOR_TOKEN: &str = "operator.token";

@@ -263,9 +263,10 @@ impl<'a> FencedPush<'a> {
         )
     }
 
-    /// Refuses the certificate if this clone has seen a higher fence, which the remote must then
-    /// have lost. The check is skipped if the decision is a refusal or a replay that changes
-    /// nothing, because that answer tells the caller whether the intent took effect.
+    /// Refuses the certificate if this clone has seen a higher fence at any remote. This stops a
+    /// worker that the remote would admit only because it has lost a fence. The check is skipped if
+    /// the decision is a refusal or a replay that changes nothing, because that answer tells the
+    /// caller whether the intent took effect.
     fn check_memory(&self, decided: &Transition) -> Result<(), PushError> {
         let is_barrier = matches!(self.action, Action::Barrier { .. });
         match decided.next.is_some() || is_barrier && decided.answer.is_ok() {

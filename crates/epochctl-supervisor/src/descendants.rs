@@ -112,8 +112,9 @@ impl Descendants {
 
     /// Asks the command's process group and [the orphans](Self::poll) to end.
     ///
-    /// Other process groups are not signalled. Their parent, such as an init process or a nested
-    /// `run`, forwards the signal itself, and a second signal would abort the child's cleanup.
+    /// Any other process group is left to its parent, unless the group has a stopped process. A
+    /// parent such as an init process or a nested `run` forwards the signal itself, and a second
+    /// signal would abort the child's cleanup.
     pub(crate) fn ask_to_end(&mut self, signal: Signal) {
         self.signal_group(signal);
         self.asked = Some((signal, vec![self.group]));

@@ -13,10 +13,11 @@ pub struct SqliteSettings {
     /// How long an intent is replayed, in milliseconds. A later retry counts as a new action.
     ///
     /// If this field has its default, the guard follows the file's lifetime, which
-    /// [`SqliteGuard::set_intent_age`](super::SqliteGuard::set_intent_age) sets. If this field is
-    /// longer than the file's lifetime, the guard raises the file's lifetime to match. It never
-    /// shortens the file's lifetime. A shorter value applies only to the scopes that this guard
-    /// writes, and only while the file has the default lifetime.
+    /// [`SqliteGuard::set_intent_age`](super::SqliteGuard::set_intent_age) sets. If this field has
+    /// another value, and that value is longer than the file's lifetime, the guard raises the
+    /// file's lifetime to match. The guard never shortens the file's lifetime. A shorter value
+    /// applies only to the scopes that this guard writes, and only while the file has the default
+    /// lifetime.
     pub intent_age_ms_max: u64,
     /// The most intents that are kept per scope, at least 1. Beyond this limit, the oldest intents
     /// are deleted even within their lifetime, and a retry of such an intent runs again.

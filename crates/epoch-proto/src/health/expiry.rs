@@ -8,7 +8,7 @@ const DUE_WITHIN_S_MAX: u64 = 30 * 86_400;
 
 /// Returns whether a credential is both in the last fifth of its lifetime and in its last 30 days.
 /// An automatic renewal usually happens while a third of the lifetime is left, so a credential that
-/// is renewed automatically is never reported.
+/// is renewed on that schedule is not reported.
 #[must_use]
 pub fn is_due_for_renewal(left_s: u64, lifetime_s: u64) -> bool {
     left_s < (lifetime_s / 5).min(DUE_WITHIN_S_MAX)

@@ -62,7 +62,7 @@ fn has_usable_key(node: &&Node) -> bool {
     !is_missing && !node.key_too_new()
 }
 
-/// Returns the findings that explain why the cluster would tolerate no failure even if all its
+/// Returns a finding that explains why the cluster would tolerate no failure even if all its
 /// voters were up.
 pub(super) fn findings(status: &StatusResponse) -> Option<Finding> {
     let signers: Vec<_> = voters(status).filter(has_usable_key).collect();

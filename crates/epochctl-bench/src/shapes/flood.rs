@@ -15,8 +15,8 @@ use crate::system::{Cluster, LeaseStore as _};
 /// The flooding client's number of concurrent callers, in each case. The scorecard shows the first
 /// case.
 const CALLERS: [usize; 2] = [256, 5_000];
-/// The fewest calls that the lone client makes in each case. The p99 is determined by the slowest 1
-/// % of calls, and this minimum ensures that there are at least ten of those.
+/// The fewest calls that the lone client makes in each case. The p99 is determined by the slowest
+/// 1 % of calls, and this minimum ensures that there are at least ten of those.
 const CALLS_MIN: u64 = 1_000;
 
 const FLOOD_RATE: Figure = Figure::new("flood's rate", "1/s", Better::Higher);
