@@ -5,10 +5,10 @@ first call's intent id, the tool runs only once. But after another write, the sa
 action: a replay of `scale(3)` after `scale(0)` would report 3 and leave 0.
 
 A retry of the whole job repeats calls too. So if the grant has a task, the n-th equal call gets the
-same id in each attempt. That holds only if calls use their ids without a gap: the next attempt would
-run a call again under an id that this attempt left unused. So if a call's outcome is unknown, the
-next equal call reuses ("borrows") its id. A replay then shows that the first call did use the id,
-and the second call is sent again with a new one.
+same id in each attempt. That holds only if calls use their ids without a gap: the next attempt
+would run a call again under an id that this attempt left unused. So if a call's outcome is unknown,
+the next equal call reuses ("borrows") its id. A replay then shows that the first call did use the
+id, and the second call is sent again with a new one.
 
 `tests/guesses.txt` has the cases.
 """
