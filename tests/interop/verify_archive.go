@@ -31,7 +31,7 @@ var tags = map[string][]byte{"begun": {0}, "granted": {1}, "ended": {2}, "backup
 
 var causes = map[string]byte{
 	"released": 0, "closed": 1, "ttl": 2, "stall_limit": 3, "transferred": 4,
-	"revoked": 5, "restore": 6, "reissued": 7, "unclaimed", "replaced": 8,
+	"revoked": 5, "restore": 6, "reissued": 7, "unclaimed": 8, "replaced": 9,
 }
 
 func encode(leaf []byte, name string, value any) []byte {
