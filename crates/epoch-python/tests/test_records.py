@@ -60,7 +60,7 @@ def test_threads_of_one_grant_all_write(client: epochd.Client, scope: str) -> No
     with client.grant(scope) as g, ThreadPoolExecutor(24) as threads:
         pages = [str(page) for page in range(48)]
         changes = threads.map(g.put_record, pages)
-        by_revision = {change.revision: page for change, page in zip(changes, pages, strict=True)}
+        by_revision = {change.revision: page for change, page in zip(changes, pages)}
         assert len(by_revision) == len(pages)
         assert g.get_record().text == by_revision[max(by_revision)]
 
