@@ -201,6 +201,31 @@
 //! # fn report_to_the_queue(_: bool) {}
 //! ```
 //!
+//! # Hold a grant across steps
+//!
+//! One step takes the grant and [detaches](Grant::detach) it. Later steps, in any process, resume
+//! it by its [`GrantHandle`], and the last step releases it. Nothing renews the grant between
+//! steps, so its TTL is the longest pause.
+//!
+//! ```no_run
+//! use epoch_client::{Client, Grant, GrantHandle};
+//!
+//! # async fn example(client: Client, grant: Grant) -> Result<(), Box<dyn std::error::Error>> {
+//! let stored: String = grant.detach().await?.to_string();
+//!
+//! // A later step. If the grant is lost, this fails: it never acquires again.
+//! let handle: GrantHandle = stored.parse()?;
+//! let grant = client.resume_grant(&handle).await?;
+//! write_report(&grant.certificate()).await;
+//! grant.detach().await?;
+//!
+//! // The last step.
+//! client.release_grant(&handle).await?;
+//! # Ok(())
+//! # }
+//! # async fn write_report(certificate: &str) {}
+//! ```
+//!
 //! # Hand a grant over
 //!
 //! [`Grant::transfer`] gives a grant to the session with a given [`Session::hash`]. That session
@@ -381,7 +406,7 @@
 //! | Leases and the loss signal | `session_state/` calls no node. `session_state/lease.rs` computes when a lease ends and a keepalive is due, and `session_state/session.rs` signals the loss. `session_state/registry.rs` has a session's grants (`session_state/grant.rs`, `session_state/holding.rs`). `session_state/listing.rs` decides when to list them, and `session_state/certificate.rs` when to refresh a certificate. `session_state/open_sessions.rs` has a client's sessions, and `session_state/keepalive_handle.rs` the commands to their task. `session_state/background_closes.rs` tracks the closes that a shutdown waits for. |
 //! | RPCs | `client.rs` is the client, and `client/rpc.rs` has a method for each RPC. `client/record_order.rs` numbers record writes. `client/replacement.rs` asks whether an attempt of a task was replaced. |
 //! | Background work | `session/keepalive.rs` renews all leases, on its own thread (`session/keepalive_thread.rs`). It lists grants (`session/holdings.rs`), and replaces certificates that are old (`session/refresh.rs`) or whose key was retired (`session/signers.rs`). |
-//! | Sessions and grants | `session/` has the handles (`session/handle.rs`, `session/grant.rs`) and what users do with them: `session/open.rs`, `session/acquire.rs`, both in one call (`session/hold.rs`), `session/transfer.rs`, `session/record.rs`, `session/shutdown.rs`, and close and release (`session/give_back.rs`). `session/request_id.rs` and `session/request_guard.rs` make an acquire safe to retry. |
+//! | Sessions and grants | `session/` has the handles (`session/handle.rs`, `session/grant.rs`) and what users do with them: `session/open.rs`, `session/acquire.rs`, both in one call (`session/hold.rs`), `session/transfer.rs`, a grant that spans steps (`session/steps.rs`), `session/record.rs`, `session/shutdown.rs`, and close and release (`session/give_back.rs`). `session/request_id.rs` and `session/request_guard.rs` make an acquire safe to retry. |
 //! | Watches | `watch.rs`, with `watch/compaction.rs`. |
 //! | Trust | `trust.rs` follows bundles for a resource. `trust/` fetches and stores them. |
 //! | Gateways | `gateway.rs`, with the `tower` layer (`gateway/layer.rs`), barriers (`gateway/barrier.rs`) and MCP tool calls (`gateway/tool.rs`). |
@@ -435,8 +460,8 @@ pub use trust::{REFETCH_AFTER_DEFAULT, TrustFileError, TrustFollower, TrustSetti
 pub use watch::{Watch, Watched};
 
 pub use epoch_core::{
-    AttemptNumber, Certificate, Cursor, Epoch, Holder, HolderKey, Incarnation, IntentId, OpenId,
-    Pin, Position, Reason, Receipt, RequestId, Scope, SessionHash, SessionId, Task, TaskAttempt,
-    Thumbprint, VerifyError,
+    AttemptNumber, Certificate, Cursor, Epoch, GrantHandle, GrantHandleError, Holder, HolderKey,
+    Incarnation, IntentId, OpenId, Pin, Position, Reason, Receipt, RequestId, Scope, SessionHash,
+    SessionId, Task, TaskAttempt, Thumbprint, VerifyError,
 };
 pub use epoch_proto::v1;

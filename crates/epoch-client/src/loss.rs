@@ -17,7 +17,7 @@ pub enum Loss {
     /// Keepalives were denied for a TTL, because the client's token, certificate or permissions
     /// were removed.
     Denied,
-    /// This client closed the session.
+    /// This client closed the session, or stopped renewing it on purpose.
     Closed,
 }
 

@@ -8,7 +8,7 @@
 //! | Steps that need no handle | `give_back.rs`, `holdings.rs`, `refresh.rs`, `signers.rs`, `request_id.rs` |
 //! | The keepalive task | `keepalive.rs`, `keepalive_thread.rs` |
 //! | The user's handles | `handle.rs`, `grant.rs` |
-//! | What users do with them | `open.rs`, `acquire.rs`, `hold.rs`, `request_guard.rs`, `transfer.rs`, `record.rs`, `shutdown.rs` |
+//! | What users do with them | `open.rs`, `acquire.rs`, `hold.rs`, `request_guard.rs`, `transfer.rs`, `steps.rs`, `record.rs`, `shutdown.rs` |
 
 mod acquire;
 mod give_back;
@@ -25,6 +25,7 @@ mod request_guard;
 mod request_id;
 mod shutdown;
 mod signers;
+mod steps;
 mod transfer;
 
 pub use self::acquire::Acquire;

@@ -16,6 +16,7 @@ mod lease;
 mod proxies;
 mod reconcile;
 mod sessions;
+mod steps;
 mod threads;
 mod trust;
 mod watch;

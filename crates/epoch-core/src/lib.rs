@@ -91,7 +91,7 @@
 //! | Other signed texts | Operators' statements (`statement.rs`), and nodes' offers of new keys (`key_offer.rs`). |
 //! | Proof of possession | `proof.rs` verifies a proof, and `proof/replay.rs` refuses its second use. `thumbprint.rs` reads the holder's public key. |
 //! | Keys | `keys.rs` has public keys and key sets. Private keys need the feature `sign`: a node's (`sign.rs`), a holder's (`holder_key.rs`), and the root key with its file (`root_key.rs`). |
-//! | Ids and names | Epochs, ids and log positions (`id.rs`); the time in an epoch (`epoch_time.rs`); what a scope, holder or principal may be called (`name.rs`); session ids (`session_id.rs`); a task's attempts and their shared intent (`task.rs`); the digest of a session's grants (`grants_digest.rs`). |
+//! | Ids and names | Epochs, ids and log positions (`id.rs`); the time in an epoch (`epoch_time.rs`); what a scope, holder or principal may be called (`name.rs`); session ids (`session_id.rs`); a task's attempts and their shared intent (`task.rs`); the digest of a session's grants (`grants_digest.rs`); the handle of a grant that spans steps (`grant_handle.rs`). |
 //! | Error reasons | `reason.rs` lists the reasons of the whole system. A new reason also needs its codes in `epoch-proto`. |
 //! | Parsing | `jws.rs` parses all signed texts, `json.rs` refuses duplicate keys, and `fields.rs` reads typed members. `encoding.rs` has base64url and SHA-256, and `text.rs` reads text input. |
 //! | Locks | `sync.rs` |
@@ -118,6 +118,7 @@ mod encoding;
 pub mod epoch_time;
 mod fence;
 mod fields;
+mod grant_handle;
 mod grants_digest;
 #[cfg(any(test, feature = "sign"))]
 mod holder_key;
@@ -170,6 +171,7 @@ pub use decide::Attempt;
 pub use decide::{Advance, Decision, ProposedWrite, Verdict, decide, decide_advance};
 pub use fence::{Fence, Grant};
 pub use fields::FieldError;
+pub use grant_handle::{GRANT_HANDLE_BYTES_MAX, GrantHandle, GrantHandleError};
 pub use grants_digest::GrantsDigest;
 #[cfg(any(test, feature = "sign"))]
 pub use holder_key::HolderKey;

@@ -44,6 +44,9 @@ pub fn trimmed(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text).trim()
 }
 
+/// How the text of a [`GrantHandle`](crate::GrantHandle) begins.
+pub(crate) const GRANT_HANDLE_PREFIX: &str = "epochd-grant:";
+
 /// A file name without an extension can be taken for a token only if it has at least this many
 /// characters.
 const SECRET_CHARACTERS_MIN: usize = 32;
@@ -61,8 +64,9 @@ pub fn path_unless_secret(path: &Path) -> Cow<'_, str> {
     }
 }
 
-/// Whether `text` looks like a PEM key, a root key, an `Authorization` header, a token or a ticket.
-/// A folder may precede the secret, because callers make relative paths absolute.
+/// Whether `text` looks like a PEM key, a root key, an `Authorization` header, a token, a ticket
+/// or a grant's handle. A folder may precede the secret, because callers make relative paths
+/// absolute.
 #[doc(hidden)]
 #[must_use]
 pub fn looks_secret(text: &str) -> bool {
@@ -75,7 +79,13 @@ pub fn looks_secret(text: &str) -> bool {
     let is_file_name = has_extension || name.split(['-', '_']).all(is_word);
     let is_token =
         name.len() >= SECRET_CHARACTERS_MIN && !is_file_name && name.bytes().all(is_encoded);
-    let marks = ["-----BEGIN", "private_key\"", "Bearer ", "Authorization:"];
+    let marks = [
+        "-----BEGIN",
+        "private_key\"",
+        "Bearer ",
+        "Authorization:",
+        GRANT_HANDLE_PREFIX,
+    ];
     is_token || marks.iter().any(|mark| text.contains(mark))
 }
 
@@ -155,6 +165,7 @@ mod tests {
             "-----BEGIN PRIVATE KEY-----\nMC4C/AQA\n-----END PRIVATE KEY-----",
             r#"{"format":1,"private_key":"abc"}"#,
             "Authorization: Basic YTpi",
+            "epochd-grant:eyJzZXNzaW9uX2lkIjoi",
         ] {
             let shown = path_unless_secret(Path::new(secret));
             assert!(shown.starts_with("<hidden"), "{shown}");

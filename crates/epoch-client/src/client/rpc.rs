@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use epoch_core::{OpenId, Reason};
+use epoch_core::{OpenId, Reason, SessionId};
 use epoch_proto::batch::Batchable;
 use epoch_proto::unary::Unary;
 use epoch_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -19,11 +19,13 @@ use uuid::Uuid;
 use super::Client;
 use crate::error::Error;
 use crate::session_state::grant::WriteTurn;
+use crate::session_state::lease::LocalLease;
 use crate::transport::batch::TryPath;
 use crate::transport::channel::Channel;
 use crate::transport::status::{LEADER_KEY, to_error};
 use crate::transport::tries::CallEffect::{self, Once, Read, Repeatable};
 use crate::transport::unary::CallTerms;
+use crate::wire::WireError;
 
 /// How long a node may take to change the membership: a leader transfer and two log entries.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
@@ -274,6 +276,24 @@ impl Client {
             keepalive_once(path.channel, this_try.map(|_left| request.clone()))
         };
         self.transport().call(Read, Duration::ZERO, send).await
+    }
+
+    /// Sends one keepalive, and returns the lease that it gives. The lease counts from the start of
+    /// the try that was answered, so failed tries do not shorten it.
+    pub(crate) async fn renew(&self, session: SessionId) -> Result<LocalLease, Error> {
+        let send = |path: TryPath, this_try: Request<Duration>| async move {
+            let request = this_try.map(|_left| KeepAliveRequest {
+                session_id: session.to_string(),
+                ..KeepAliveRequest::default()
+            });
+            let sent_ms = self.transport().options.clock.now_ms();
+            let response = keepalive_once(path.channel, request).await?;
+            Ok(response.map(|answer| (sent_ms, answer)))
+        };
+        let (sent_ms, answer) = self.transport().call(Read, Duration::ZERO, send).await?;
+        let ttl_ms = answer.ttl.as_ref().and_then(duration::to_ms);
+        let ttl_ms = ttl_ms.ok_or_else(|| Error::malformed("KeepAlive", WireError::NoTtl))?;
+        Ok(LocalLease::new(sent_ms, ttl_ms))
     }
 
     /// Acquires a scope for a session, or waits for it. A repeat with the same request id is the

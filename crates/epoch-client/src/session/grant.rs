@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use epoch_core::{Epoch, Incarnation, Position, Scope};
+use epoch_core::{Epoch, Holder, Incarnation, Position, Scope};
 use epoch_proto::v1;
 use tokio_util::sync::CancellationToken;
 
@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::loss::GrantLoss;
 use crate::session_state::certificate::CurrentCertificate;
 use crate::session_state::grant::{GrantIdentity, GrantOptions, SharedGrant};
+use crate::session_state::session::SessionFate;
 use crate::sync::spawn_cleanup;
 use crate::wire::{self, WireError};
 
@@ -25,17 +26,17 @@ use crate::wire::{self, WireError};
 ///
 /// A grant keeps its session open, and clones share the grant. Dropping the last clone releases the
 /// scope, best effort: in the background inside a tokio runtime, otherwise when the session ends.
-/// Prefer [`Grant::release`]. [`Grant::keep`] leaves the scope held.
+/// Prefer [`Grant::release`]. [`Grant::keep`] and [`Grant::detach`] leave the scope held.
 ///
 /// Until a background release completes, the session still holds the scope in the cluster, and
 /// acquiring it again may fail with `ALREADY_HELD`. Call `release().await` first.
 #[derive(Debug, Clone)]
 pub struct Grant {
-    handle: Arc<GrantHandle>,
+    handle: Arc<GrantOwner>,
 }
 
 #[derive(Debug)]
-struct GrantHandle {
+struct GrantOwner {
     session: Session,
     shared: Arc<SharedGrant>,
     kept: AtomicBool,
@@ -76,7 +77,7 @@ impl Grant {
         let shared = match registry.live(&id.key()) {
             Some((shared, handle)) => {
                 shared.update_certificate(certificate);
-                if let Some(Ok(handle)) = handle.map(Arc::downcast::<GrantHandle>) {
+                if let Some(Ok(handle)) = handle.map(Arc::downcast::<GrantOwner>) {
                     return Self { handle };
                 }
                 shared
@@ -86,12 +87,12 @@ impl Grant {
                 Arc::new(SharedGrant::new(id, options, certificate, session_lost))
             }
         };
-        let handle = Arc::new(GrantHandle {
+        let handle = Arc::new(GrantOwner {
             session: session.clone(),
             shared,
             kept: AtomicBool::new(false),
         });
-        registry.insert(&handle.shared, Arc::<GrantHandle>::downgrade(&handle));
+        registry.insert(&handle.shared, Arc::<GrantOwner>::downgrade(&handle));
         drop(registry);
         refresh::schedule(session.shared(), &handle.shared);
         Self { handle }
@@ -107,6 +108,12 @@ impl Grant {
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.shared().id.epoch
+    }
+
+    /// The name of the worker that took the grant.
+    #[must_use]
+    pub fn holder(&self) -> &Holder {
+        self.session().holder()
     }
 
     /// The incarnation of the cluster that made the grant.
@@ -254,9 +261,10 @@ impl Grant {
     }
 }
 
-impl Drop for GrantHandle {
+impl Drop for GrantOwner {
     fn drop(&mut self) {
-        if self.kept.load(Ordering::Relaxed) {
+        let is_owned = self.session.shared().fate() == SessionFate::Owned;
+        if self.kept.load(Ordering::Relaxed) || !is_owned {
             return;
         }
         let key = self.shared.key();

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_core::{AttemptNumber, SessionHash, SessionId, TaskAttempt};
+use epoch_core::{AttemptNumber, Holder, SessionHash, SessionId, TaskAttempt};
 use tokio_util::sync::CancellationToken;
 
 use super::request_id::RequestIds;
@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::loss::Loss;
 use crate::session_state::holding::{Holding, Waiting};
-use crate::session_state::session::SharedSession;
+use crate::session_state::session::{SessionFate, SharedSession};
 
 /// A session that keeps itself alive in the background.
 ///
@@ -27,7 +27,8 @@ use crate::session_state::session::SharedSession;
 ///
 /// The session lives as long as any clone of it or any of its grants. Dropping the last one closes
 /// it in the background, best effort; prefer [`Session::close`]. A session from
-/// [`Client::resume_session`] is left to expire instead.
+/// [`Client::resume_session`] is left to expire instead, and so is that of a grant that was
+/// [detached](crate::Grant::detach) or [resumed](Client::resume_grant).
 #[derive(Debug, Clone)]
 pub struct Session {
     handle: Arc<SessionHandle>,
@@ -38,25 +39,27 @@ struct SessionHandle {
     client: Client,
     shared: Arc<SharedSession>,
     request_ids: RequestIds,
-    attempt: Option<TaskAttempt>,
-    /// Whether dropping the handle closes the session. False for a resumed session, which another
-    /// process may be using.
-    closes_on_drop: bool,
+    origin: SessionOrigin,
+}
+
+/// How a session was opened.
+#[derive(Debug)]
+pub(super) struct SessionOrigin {
+    pub(super) holder: Holder,
+    pub(super) attempt: Option<TaskAttempt>,
+    pub(super) has_holder_key: bool,
+    /// Whether another process may have used the session, or may be using it. If so, dropping the
+    /// handle does not close it.
+    pub(super) is_resumed: bool,
 }
 
 impl Session {
-    pub(super) fn new(
-        client: Client,
-        shared: Arc<SharedSession>,
-        is_resumed: bool,
-        attempt: Option<TaskAttempt>,
-    ) -> Self {
+    pub(super) fn new(client: Client, shared: Arc<SharedSession>, origin: SessionOrigin) -> Self {
         let handle = Arc::new(SessionHandle {
             client,
             shared,
-            request_ids: RequestIds::new(is_resumed),
-            attempt,
-            closes_on_drop: !is_resumed,
+            request_ids: RequestIds::new(origin.is_resumed),
+            origin,
         });
         Self { handle }
     }
@@ -64,7 +67,7 @@ impl Session {
     /// The session's id: a bearer secret.
     #[must_use]
     pub fn id(&self) -> SessionId {
-        self.shared().id
+        self.shared().id()
     }
 
     /// The session's public name. Others see it instead of the id, and a transfer is addressed to
@@ -74,10 +77,16 @@ impl Session {
         self.id().hash()
     }
 
+    /// The name of the worker that opened the session.
+    #[must_use]
+    pub fn holder(&self) -> &Holder {
+        &self.handle.origin.holder
+    }
+
     /// The attempt that the session was [opened for](Client::open_attempt).
     #[must_use]
     pub fn attempt(&self) -> Option<&TaskAttempt> {
-        self.handle.attempt.as_ref()
+        self.handle.origin.attempt.as_ref()
     }
 
     /// Asks the cluster whether a later attempt has replaced this session's attempt, and returns
@@ -205,9 +214,26 @@ impl Session {
     ///
     /// # Errors
     /// After an error, the session still counts as lost in this process, and expires in the
-    /// cluster.
+    /// cluster. After [`Session::leave_to_expire`], this fails without a call.
     pub async fn close(&self) -> Result<bool, Error> {
+        if self.shared().fate() == SessionFate::LeftToExpire {
+            return Err(Error::session_lost(self.loss().unwrap_or(Loss::Closed)));
+        }
         give_back::close(self.client(), self.shared()).await
+    }
+
+    /// Stops renewing the session, and never closes it. It counts as [closed](Loss::Closed) in this
+    /// process at once, but keeps its scopes in the cluster until it expires. So their
+    /// [lock delays](crate::Acquire::lock_delay) apply, which a close would skip.
+    ///
+    /// Other steps that have [resumed](Client::resume_grant) its grant are not affected.
+    pub fn leave_to_expire(&self) {
+        self.shared().set_fate(SessionFate::LeftToExpire);
+        self.shared().lose(Loss::Closed);
+    }
+
+    pub(super) fn has_holder_key(&self) -> bool {
+        self.handle.origin.has_holder_key
     }
 
     pub(super) fn shared(&self) -> &Arc<SharedSession> {
@@ -224,7 +250,7 @@ impl Session {
 
     /// Whether dropping this clone closes the session.
     pub(super) fn closes_when_dropped(&self) -> bool {
-        self.handle.closes_on_drop && Arc::strong_count(&self.handle) == 1
+        self.handle.closes_on_drop() && Arc::strong_count(&self.handle) == 1
     }
 
     /// Returns the result of `call`, or fails if the session is lost first.
@@ -254,15 +280,28 @@ impl Session {
     }
 }
 
+impl SessionHandle {
+    fn closes_on_drop(&self) -> bool {
+        !self.origin.is_resumed && self.shared.fate() == SessionFate::Owned
+    }
+}
+
 impl Drop for SessionHandle {
     fn drop(&mut self) {
-        self.client.sessions().remove(self.shared.id);
+        self.client.sessions().remove(self.shared.key);
+        let owes_keepalive =
+            self.shared.fate() == SessionFate::Resumed && self.shared.current_loss().is_none();
         self.shared.lose(Loss::Closed);
-        if self.closes_on_drop && self.shared.needs_close() {
-            let client = self.client.clone();
-            let shared = Arc::clone(&self.shared);
+        let client = self.client.clone();
+        let shared = Arc::clone(&self.shared);
+        let ttl_ms = self.shared.lease().ttl_ms();
+        if owes_keepalive {
+            self.client.background_closes().spawn(ttl_ms, async move {
+                give_back::renew_last(&client, &shared).await;
+                Ok(())
+            });
+        } else if self.closes_on_drop() && self.shared.needs_close() {
             let close = async move { give_back::close(&client, &shared).await };
-            let ttl_ms = self.shared.lease().ttl_ms();
             self.client.background_closes().spawn(ttl_ms, close);
         }
     }

@@ -22,7 +22,7 @@ const PAGE_ROWS_MAX: u32 = 1_000;
 /// from the cluster's. A grant that the cluster does not list is marked as lost.
 pub(super) async fn reconcile(client: Client, session: Arc<SharedSession>) {
     let expected = session.registry().keys();
-    let listing = list_grants(&client, session.id);
+    let listing = list_grants(&client, session.id());
     match session.unless_lost(listing).await {
         None => {}
         Some(Ok(listing)) => session.registry().reconcile(&expected, listing),

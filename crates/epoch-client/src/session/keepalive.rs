@@ -1,9 +1,10 @@
 //! The keepalives of all sessions of a client: one background task, one stream to the leader.
 //!
 //! Invariant: an acknowledgement renews a lease from the time at which its own keepalive was sent.
-//! An answer names only its session, so a session has at most one unanswered keepalive on a stream,
-//! and after a time-out it uses another stream. If an old answer were credited to a newer
-//! keepalive, the lease here would outlast the cluster's.
+//! An answer names only its session, so a lease has at most one unanswered keepalive on a stream,
+//! and after a time-out it uses another stream. If a session has several leases, its answers go to
+//! them in the order of their keepalives. If an old answer were credited to a newer keepalive, the
+//! lease here would outlast the cluster's.
 //!
 //! Invariant: the task never waits for a call. Listings, refreshes and the streams' readers are
 //! tasks of their own. Otherwise one silent node would delay every session's keepalive and loss
@@ -37,7 +38,7 @@ use crate::client::{Client, keepalive_refusal};
 use crate::clock::Clock;
 use crate::loss::Loss;
 use crate::session_state::keepalive_handle::{FirstKeepalive, KeepaliveCommand};
-use crate::session_state::lease::{KeepalivePace, LocalLease};
+use crate::session_state::lease::{KeepalivePace, LeaseKey, LocalLease};
 use crate::session_state::session::SharedSession;
 use crate::transport::options::Options;
 use crate::transport::pool::NodePool;
@@ -59,7 +60,7 @@ pub(super) struct KeepaliveTask {
     commands: mpsc::UnboundedReceiver<KeepaliveCommand<Arc<SharedSession>>>,
     clock: Clock,
     try_ms: u64,
-    sessions: BTreeMap<SessionId, TrackedSession>,
+    sessions: BTreeMap<LeaseKey, TrackedSession>,
     schedule: KeepaliveSchedule,
     streams: KeepaliveStreams,
     /// After a failure, nothing is sent before this time.
@@ -178,9 +179,9 @@ impl KeepaliveTask {
     fn handle_command(&mut self, command: KeepaliveCommand<Arc<SharedSession>>) {
         match command {
             KeepaliveCommand::Track(shared, first) => self.track(shared, first),
-            KeepaliveCommand::Forget(id) => self.remove(id),
-            KeepaliveCommand::Wake(id) => {
-                let Some(session) = self.sessions.get(&id) else {
+            KeepaliveCommand::Forget(key) => self.remove(key),
+            KeepaliveCommand::Wake(key) => {
+                let Some(session) = self.sessions.get(&key) else {
                     return;
                 };
                 let stage = match session.stage {
@@ -193,7 +194,7 @@ impl KeepaliveTask {
                     | KeepaliveStage::Ready
                     | KeepaliveStage::InFlight(_) => session.stage,
                 };
-                self.set_stage(id, stage);
+                self.set_stage(key, stage);
             }
         }
     }
@@ -202,8 +203,8 @@ impl KeepaliveTask {
         if shared.current_loss().is_some() {
             return;
         }
-        let id = shared.id;
-        let (draw, _) = id.open_id.0.as_u64_pair();
+        let key = shared.key;
+        let (draw, _) = key.session.open_id.0.as_u64_pair();
         let pace = KeepalivePace::new(shared.lease().ttl_ms(), draw);
         let stage = match first {
             FirstKeepalive::AtOnce => KeepaliveStage::Ready,
@@ -215,14 +216,14 @@ impl KeepaliveTask {
             stage,
             sends_digest: first != FirstKeepalive::AtOnce,
         };
-        self.sessions.insert(id, session);
-        self.set_stage(id, stage);
+        self.sessions.insert(key, session);
+        self.set_stage(key, stage);
     }
 
-    fn remove(&mut self, id: SessionId) {
-        if self.sessions.remove(&id).is_some() {
-            self.streams.forget(id);
-            self.schedule.remove(id);
+    fn remove(&mut self, key: LeaseKey) {
+        if self.sessions.remove(&key).is_some() {
+            self.streams.forget(key);
+            self.schedule.remove(key);
         }
         if self.sessions.is_empty() {
             self.streams.close();
@@ -231,8 +232,8 @@ impl KeepaliveTask {
 
     /// Moves a session to `stage`, and schedules its next wake-up. That is the earliest of three
     /// times: the stage's time-out, the next certificate refresh, and the end of the lease.
-    fn set_stage(&mut self, id: SessionId, stage: KeepaliveStage) {
-        let Some(session) = self.sessions.get_mut(&id) else {
+    fn set_stage(&mut self, key: LeaseKey, stage: KeepaliveStage) {
+        let Some(session) = self.sessions.get_mut(&key) else {
             return;
         };
         session.stage = stage;
@@ -243,36 +244,54 @@ impl KeepaliveTask {
         let times = stage_ms.into_iter().chain(refresh_ms);
         let wake_ms = times.fold(lease.ends_ms(), u64::min);
         let lease_end_ms = matches!(stage, KeepaliveStage::Ready).then_some(lease.ends_ms());
-        self.schedule.set(id, wake_ms, lease_end_ms);
+        self.schedule.set(key, wake_ms, lease_end_ms);
     }
 
     /// Applies a message of a stream: a loss notice, or the answer to a keepalive.
     fn handle_answer(&mut self, stream: u64, answer: &KeepAliveResponse, now_ms: u64) {
-        let id = answer.session_id.parse::<SessionId>().ok();
-        let Some((&id, session)) = id.and_then(|id| self.sessions.get_key_value(&id)) else {
+        let Ok(id) = answer.session_id.parse::<SessionId>() else {
             return;
         };
+        let leases = self.sessions.range(LeaseKey::all_of(id));
         if !answer.lost.is_empty() {
-            for lost in &answer.lost {
-                session.shared.registry().loss_notified(lost);
+            for (_, session) in leases {
+                for lost in &answer.lost {
+                    session.shared.registry().loss_notified(lost);
+                }
             }
             return;
         }
         let refusal = keepalive_refusal(answer);
-        let reason = refusal.as_ref().and_then(epoch_proto::reason_of);
         // Expiry is final, so it does not matter which keepalive this answer belongs to.
-        if reason == Some(Reason::SessionExpired) {
-            session.shared.lose(Loss::Expired);
-            self.streams.served(stream, now_ms);
-            self.remove(id);
-            return;
+        if refusal.as_ref().and_then(epoch_proto::reason_of) == Some(Reason::SessionExpired) {
+            let leases = leases.map(|(_, session)| Arc::clone(&session.shared));
+            for shared in leases.collect::<Vec<_>>() {
+                shared.lose(Loss::Expired);
+                self.streams.served(stream, now_ms);
+                self.remove(shared.key);
+            }
+        } else if let Some((key, sent)) = self.streams.answered(stream, id) {
+            self.answered(key, sent, refusal.as_ref(), answer.grants_differ, now_ms);
         }
-        let Some(sent) = self.streams.answered(stream, id) else {
+    }
+
+    /// Applies the answer to the keepalive that a lease has `sent`.
+    fn answered(
+        &mut self,
+        key: LeaseKey,
+        sent: SentKeepalive,
+        refusal: Option<&Status>,
+        grants_differ: bool,
+        now_ms: u64,
+    ) {
+        let Some(session) = self.sessions.get(&key) else {
             return;
         };
+        let stream = sent.stream;
+        let reason = refusal.and_then(epoch_proto::reason_of);
         let is_latest = session.stage == KeepaliveStage::InFlight(sent);
         let next_ms = session.pace.after(sent.sent_ms);
-        let stage = match (&refusal, reason) {
+        let stage = match (refusal, reason) {
             (None, _) if is_latest => {
                 session.shared.acknowledged(sent.sent_ms);
                 KeepaliveStage::idle(next_ms)
@@ -307,7 +326,7 @@ impl KeepaliveTask {
                 session.shared.keepalives.set_denied(denied);
                 // A node that serves other sessions has not failed.
                 if self.streams.served_since(stream, sent.sent_ms) {
-                    self.set_stage(id, KeepaliveStage::idle(now_ms + RETRY_MS));
+                    self.set_stage(key, KeepaliveStage::idle(now_ms + RETRY_MS));
                 } else {
                     self.stream_failed(stream, status, now_ms);
                 }
@@ -315,11 +334,11 @@ impl KeepaliveTask {
             }
         };
         if refusal.is_none() {
-            self.digest_compared(&session.shared, answer.grants_differ);
+            self.digest_compared(&session.shared, grants_differ);
         }
         self.streams.served(stream, now_ms);
         self.pauses = None;
-        self.set_stage(id, stage);
+        self.set_stage(key, stage);
     }
 
     /// Starts a listing of the session's grants if the registry asks for one.
@@ -369,20 +388,20 @@ impl KeepaliveTask {
             .sessions
             .iter()
             .filter(|(_, session)| which(session.stage));
-        for id in chosen.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.set_stage(id, KeepaliveStage::Ready);
+        for key in chosen.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.set_stage(key, KeepaliveStage::Ready);
         }
     }
 
     /// Handles everything whose time has come: keepalives, overdue answers, lapsed leases and
     /// certificate refreshes.
     fn work_due(&mut self, now_ms: u64) {
-        for id in self.schedule.take_due(now_ms) {
-            let Some(session) = self.sessions.get(&id) else {
+        for key in self.schedule.take_due(now_ms) {
+            let Some(session) = self.sessions.get(&key) else {
                 continue;
             };
             if session.shared.current_loss().is_some() {
-                self.remove(id);
+                self.remove(key);
                 continue;
             }
             let due = session.shared.registry().take_refreshes(now_ms);
@@ -402,7 +421,7 @@ impl KeepaliveTask {
             if has_timed_out && let KeepaliveStage::InFlight(sent) = session.stage {
                 self.overdue(sent.stream, sent.sent_ms, now_ms);
             }
-            self.set_stage(id, stage);
+            self.set_stage(key, stage);
         }
     }
 
@@ -444,12 +463,12 @@ impl KeepaliveTask {
             self.ready_all_idle();
         }
         let stream = self.streams.current(now_ms);
-        for id in self.schedule.take_ready(self.room()) {
-            let Some(session) = self.sessions.get_mut(&id) else {
+        for key in self.schedule.take_ready(self.room()) {
+            let Some(session) = self.sessions.get_mut(&key) else {
                 continue;
             };
             if session.shared.current_loss().is_some() {
-                self.remove(id);
+                self.remove(key);
                 continue;
             }
             let digest = session
@@ -462,13 +481,13 @@ impl KeepaliveTask {
                 progress: session.shared.progress_mark(),
             };
             let request = KeepAliveRequest {
-                session_id: id.to_string(),
+                session_id: key.session.to_string(),
                 grants: digest.map(|digest| digest.to_string()),
                 progress: sent.progress,
                 notify: true,
             };
-            self.streams.send(id, sent, request);
-            self.set_stage(id, KeepaliveStage::InFlight(sent));
+            self.streams.send(key, sent, request);
+            self.set_stage(key, KeepaliveStage::InFlight(sent));
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_core::{Holder, OpenId, TaskAttempt, Thumbprint};
+use epoch_core::{Holder, OpenId, SessionId, TaskAttempt, Thumbprint};
 use epoch_proto::{duration, v1};
 use uuid::Uuid;
 
-use super::handle::Session;
+use super::handle::{Session, SessionOrigin};
 use super::keepalive_thread;
 use crate::client::Client;
 use crate::error::Error;
@@ -126,6 +126,19 @@ impl Client {
     ) -> Result<Session, Error> {
         Session::open(self.clone(), holder, options, Some(open_id), Some(attempt)).await
     }
+
+    /// Creates the state of one more lease of a session. Nothing renews it yet.
+    pub(super) fn new_lease(
+        &self,
+        id: SessionId,
+        lease: LocalLease,
+        has_stall_limit: bool,
+    ) -> SharedSession {
+        let key = self.sessions().new_key(id);
+        let clock = self.transport().options.clock.clone();
+        let keepalives = self.sessions().keepalives(|| keepalive_thread::start(self));
+        SharedSession::new(key, lease, has_stall_limit, clock, keepalives)
+    }
 }
 
 /// A session that the cluster has opened, and that nothing renews yet.
@@ -188,19 +201,21 @@ impl Session {
         let granted_ms = opened.ttl.as_ref().and_then(duration::to_ms);
         let granted_ms = granted_ms.ok_or_else(|| malformed(WireError::NoTtl))?;
         let lease = LocalLease::new(sent_ms, granted_ms.min(ttl_ms));
-        let clock = client.transport().options.clock.clone();
-        let keepalives = client
-            .sessions()
-            .keepalives(|| keepalive_thread::start(&client));
-        let shared = SharedSession::new(id, lease, stall_limit.is_some(), clock, keepalives);
+        let shared = client.new_lease(id, lease, stall_limit.is_some());
+        let origin = SessionOrigin {
+            holder: holder.clone(),
+            attempt,
+            has_holder_key: options.holder_key.is_some(),
+            is_resumed: resumed.is_some(),
+        };
         Ok(OpenedSession {
-            session: Self::new(client, Arc::new(shared), resumed.is_some(), attempt),
+            session: Self::new(client, Arc::new(shared), origin),
             grant: opened.grant,
             sent_ms,
         })
     }
 
-    /// Begins to renew a session that was just opened.
+    /// Begins to renew a session that was just opened or resumed.
     pub(super) async fn start(self, first: FirstKeepalive) -> Result<Self, Error> {
         self.shared().start_keepalives(first);
         // If the client has been shut down meanwhile, this fails, and dropping `self` closes the

@@ -20,7 +20,7 @@ pub(super) async fn certify(
 ) -> Result<Arc<str>, Error> {
     let requested_ms = session.clock.now_ms();
     let response = client
-        .certify(grant.certify_request(session.id.to_string()))
+        .certify(grant.certify_request(session.id().to_string()))
         .await;
     let response = response.inspect_err(|error| session.call_failed(&grant.key(), error))?;
     let token: Arc<str> = response.certificate.into();
@@ -43,7 +43,7 @@ fn schedule_at(session: &SharedSession, grant: &SharedGrant, at_ms: u64) {
     // Keep this a separate statement, so that the registry is unlocked before the task wakes.
     let is_earliest = session.registry().schedule_refresh(&grant.key(), at_ms);
     if is_earliest {
-        session.keepalives.wake(session.id);
+        session.keepalives.wake(session.key);
     }
 }
 

@@ -7,6 +7,7 @@ use super::give_back;
 use crate::client::Client;
 use crate::error::Error;
 use crate::loss::Loss;
+use crate::session_state::session::{SessionFate, SharedSession};
 
 /// How many sessions a shutdown closes concurrently.
 const CONCURRENT_CLOSES_MAX: usize = 64;
@@ -16,6 +17,9 @@ impl Client {
     /// process at once, and their grants are free in the cluster when this returns, within one
     /// deadline. It also waits for the [closes in the background](Client::finish_closes), and
     /// reports their failure.
+    ///
+    /// A grant that was [detached](crate::Grant::detach) or [resumed](Client::resume_grant) stays
+    /// held. It gets one last keepalive, and counts as lost in this process.
     ///
     /// Afterwards [`Client::open_session`] fails with
     /// [`ErrorKind::Usage`](crate::ErrorKind::Usage), on all clones. Watches and calls without a
@@ -39,13 +43,13 @@ impl Client {
             loop {
                 for session in open.by_ref().take(CONCURRENT_CLOSES_MAX - closing.len()) {
                     let client = self.clone();
-                    closing.spawn(async move { give_back::close(&client, &session).await });
+                    closing.spawn(async move { end(&client, &session).await });
                 }
                 match closing.join_next().await {
                     None => break,
                     Some(Ok(Err(error))) => failure = failure.take().or(Some(error)),
                     // A join error means that the runtime is shutting down: the session expires.
-                    Some(Ok(Ok(_)) | Err(_)) => {}
+                    Some(Ok(Ok(())) | Err(_)) => {}
                 }
             }
             let closed = self.finish_closes().await;
@@ -72,4 +76,18 @@ impl Client {
     pub async fn finish_closes(&self) -> Result<(), Error> {
         self.background_closes().finished().await
     }
+}
+
+/// Closes a session, unless later steps need it.
+async fn end(client: &Client, session: &SharedSession) -> Result<(), Error> {
+    match session.fate() {
+        SessionFate::Owned => {
+            give_back::close(client, session).await?;
+        }
+        SessionFate::Resumed | SessionFate::Detached => {
+            give_back::renew_last(client, session).await;
+        }
+        SessionFate::LeftToExpire => {}
+    }
+    Ok(())
 }

@@ -1,5 +1,5 @@
 //! The Close calls that a client makes in the background, for dropped sessions and for abandoned
-//! Open calls.
+//! Open calls. The last keepalive of a dropped step takes the place of its close.
 //!
 //! Invariant: waiting for these closes succeeds only if none has failed within its session's TTL. A
 //! session whose close has failed may still hold a scope.

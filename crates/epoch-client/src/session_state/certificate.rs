@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use epoch_core::Claims;
 
 /// The longest token that is parsed, in bytes. Verifiers refuse any token that is longer.
 const TOKEN_BYTES_MAX: usize = 8 * 1024;
@@ -38,13 +39,7 @@ pub(crate) struct CertificateLifetime {
 impl CertificateLifetime {
     /// Reads the lifetime from an unverified token. `None` if that fails.
     pub(crate) fn of(token: &str, requested_ms: u64) -> Option<Self> {
-        // Read only the first part, because all parts of a quorum certificate have the same claims.
-        let token = token.split(',').next()?;
-        if token.len() > TOKEN_BYTES_MAX {
-            return None;
-        }
-        let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-        let claims: serde_json::Value = serde_json::from_slice(&payload).ok()?;
+        let claims: serde_json::Value = serde_json::from_str(&payload(token)?).ok()?;
         let seconds = |name| claims.get(name).and_then(serde_json::Value::as_u64);
         let lifetime_ms = seconds("exp")?
             .checked_sub(seconds("iat")?)?
@@ -69,6 +64,24 @@ impl CertificateLifetime {
         let pause = ends_ms.saturating_sub(now_ms) / RETRY_PART;
         now_ms.saturating_add(pause.clamp(RETRY_MS_MIN, RETRY_MS_MAX))
     }
+}
+
+/// Reads the claims of a token that a node has just returned, without verifying its signature.
+pub(crate) fn claims(token: &str) -> Option<Claims> {
+    let payload = payload(token)?;
+    let members: serde_json::Value = serde_json::from_str(&payload).ok()?;
+    let cluster = members.get("iss")?.as_str()?.strip_prefix("epochd:")?;
+    Claims::from_json(cluster.parse().ok()?, &payload).ok()
+}
+
+fn payload(token: &str) -> Option<String> {
+    // Read only the first part, because all parts of a quorum certificate have the same claims.
+    let token = token.split(',').next()?;
+    if token.len() > TOKEN_BYTES_MAX {
+        return None;
+    }
+    let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    String::from_utf8(payload).ok()
 }
 
 #[cfg(test)]

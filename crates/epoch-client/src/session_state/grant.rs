@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use epoch_core::{Epoch, Incarnation, Position, Scope};
+use epoch_core::{Epoch, GrantHandle, Incarnation, Position, Scope, SessionId};
 use epoch_proto::v1;
 use tokio_util::sync::CancellationToken;
 
@@ -140,6 +140,16 @@ impl SharedGrant {
 
     pub(crate) fn set_signatures(&self, nodes: u32) {
         self.signatures.store(nodes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn handle(&self, session_id: SessionId) -> GrantHandle {
+        GrantHandle::new(
+            session_id,
+            self.id.scope.clone(),
+            self.id.epoch,
+            self.audience.clone(),
+            self.signatures.load(Ordering::Relaxed),
+        )
     }
 
     pub(crate) fn certify_request(&self, session_id: String) -> v1::CertifyRequest {

@@ -5,8 +5,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use epoch_core::SessionId;
 use tokio::sync::mpsc;
+
+use super::lease::LeaseKey;
 
 /// A handle to a client's keepalive task.
 #[derive(Debug, Clone)]
@@ -24,16 +25,16 @@ pub(crate) enum FirstKeepalive {
     /// Send it at once, and without a digest, because an acquire may be in flight.
     AtOnce,
     /// Send the first keepalive at `due_ms`, with a digest of the grants. This is for a session
-    /// that was opened together with its grant. If the grant is lost before `due_ms`, the digest
-    /// reveals that.
+    /// that was opened or resumed together with its grant. If the grant is lost before `due_ms`,
+    /// the digest reveals that.
     WithDigest { due_ms: u64 },
 }
 
 #[derive(Debug)]
 pub(crate) enum KeepaliveCommand<S> {
     Track(S, FirstKeepalive),
-    Forget(SessionId),
-    Wake(SessionId),
+    Forget(LeaseKey),
+    Wake(LeaseKey),
 }
 
 impl<S> KeepaliveHandle<S> {
@@ -64,13 +65,13 @@ impl<S> KeepaliveHandle<S> {
         self.commands.send(track).is_ok()
     }
 
-    pub(crate) fn forget(&self, id: SessionId) {
-        self.send(KeepaliveCommand::Forget(id));
+    pub(crate) fn forget(&self, key: LeaseKey) {
+        self.send(KeepaliveCommand::Forget(key));
     }
 
     /// Makes the task reschedule a session, because work for that session may now be due earlier.
-    pub(crate) fn wake(&self, id: SessionId) {
-        self.send(KeepaliveCommand::Wake(id));
+    pub(crate) fn wake(&self, key: LeaseKey) {
+        self.send(KeepaliveCommand::Wake(key));
     }
 
     fn send(&self, command: KeepaliveCommand<S>) {

@@ -8,6 +8,10 @@
 //! counts from the arrival, which is never earlier. So the two clocks need not agree, and no
 //! network delay can break the order. A margin covers the difference in their rates.
 
+use std::ops::RangeInclusive;
+
+use epoch_core::SessionId;
+
 /// The loss is signalled early by 1/50 of the TTL, from 20 ms to 500 ms. That covers clock drift
 /// and the time to act on the signal.
 const MARGIN_PART: u64 = 50;
@@ -23,6 +27,23 @@ const RETRIES_PER_TTL: u64 = 16;
 const RETRY_MS_MIN: u64 = 250;
 /// Keepalives are due at multiples of this, so that those of many sessions are sent together.
 const SLOT_MS: u64 = 100;
+
+/// Names one of a client's leases. A session has several if it was resumed several times, and each
+/// of them is renewed and lost on its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LeaseKey {
+    pub(crate) session: SessionId,
+    /// A number that the client gives to no other lease.
+    pub(crate) serial: u64,
+}
+
+impl LeaseKey {
+    /// The range that contains the keys of all of a session's leases.
+    pub(crate) fn all_of(session: SessionId) -> RangeInclusive<Self> {
+        let key = |serial| Self { session, serial };
+        key(0)..=key(u64::MAX)
+    }
+}
 
 /// The client's view of a session's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

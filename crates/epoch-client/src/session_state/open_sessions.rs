@@ -4,11 +4,13 @@
 //! with the shutdown would keep its scopes.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use epoch_core::SessionId;
 
 use super::keepalive_handle::KeepaliveHandle;
+use super::lease::LeaseKey;
 use super::session::SharedSession;
 use crate::error::Error;
 use crate::sync::lock;
@@ -16,15 +18,17 @@ use crate::sync::lock;
 /// The sessions of a client that still have a handle, and the task that keeps them alive.
 #[derive(Debug)]
 pub(crate) struct OpenSessions {
-    /// The sessions by id, or `None` after a shutdown.
-    by_id: Mutex<Option<BTreeMap<SessionId, Arc<SharedSession>>>>,
+    /// The sessions by lease, or `None` after a shutdown.
+    by_key: Mutex<Option<BTreeMap<LeaseKey, Arc<SharedSession>>>>,
+    next_serial: AtomicU64,
     keepalives: Mutex<Option<KeepaliveHandle<Arc<SharedSession>>>>,
 }
 
 impl OpenSessions {
     pub(crate) fn new() -> Self {
         Self {
-            by_id: Mutex::new(Some(BTreeMap::new())),
+            by_key: Mutex::new(Some(BTreeMap::new())),
+            next_serial: AtomicU64::new(0),
             keepalives: Mutex::new(None),
         }
     }
@@ -41,29 +45,42 @@ impl OpenSessions {
         handle
     }
 
+    pub(crate) fn new_key(&self, session: SessionId) -> LeaseKey {
+        let serial = self.next_serial.fetch_add(1, Ordering::Relaxed);
+        LeaseKey { session, serial }
+    }
+
+    pub(crate) fn leases_of(&self, session: SessionId) -> Vec<Arc<SharedSession>> {
+        let by_key = lock(&self.by_key);
+        let leases = by_key
+            .iter()
+            .flat_map(|by_key| by_key.range(LeaseKey::all_of(session)));
+        leases.map(|(_, shared)| Arc::clone(shared)).collect()
+    }
+
     /// Takes all sessions, and refuses further ones.
     pub(crate) fn shut_down(&self) -> Vec<Arc<SharedSession>> {
-        let sessions = lock(&self.by_id).take().unwrap_or_default();
+        let sessions = lock(&self.by_key).take().unwrap_or_default();
         sessions.into_values().collect()
     }
 
     pub(crate) fn check_not_shut_down(&self) -> Result<(), Error> {
-        lock(&self.by_id)
+        lock(&self.by_key)
             .as_ref()
             .map(|_| ())
             .ok_or_else(shut_down_error)
     }
 
     pub(crate) fn insert(&self, session: &Arc<SharedSession>) -> Result<(), Error> {
-        let mut by_id = lock(&self.by_id);
-        let by_id = by_id.as_mut().ok_or_else(shut_down_error)?;
-        by_id.insert(session.id, Arc::clone(session));
+        let mut by_key = lock(&self.by_key);
+        let by_key = by_key.as_mut().ok_or_else(shut_down_error)?;
+        by_key.insert(session.key, Arc::clone(session));
         Ok(())
     }
 
-    pub(crate) fn remove(&self, id: SessionId) {
-        if let Some(by_id) = lock(&self.by_id).as_mut() {
-            by_id.remove(&id);
+    pub(crate) fn remove(&self, key: LeaseKey) {
+        if let Some(by_key) = lock(&self.by_key).as_mut() {
+            by_key.remove(&key);
         }
     }
 }

@@ -116,6 +116,10 @@ impl GrantRegistry {
         !self.live.is_empty()
     }
 
+    pub(crate) fn has_live_grant_beside(&self, scope: &Scope) -> bool {
+        self.live.keys().any(|other| other != scope)
+    }
+
     pub(crate) fn live_grants(&self) -> Vec<Arc<SharedGrant>> {
         self.live
             .values()

@@ -16,21 +16,36 @@ use tokio_util::sync::CancellationToken;
 
 use super::grant::GrantKey;
 use super::keepalive_handle::{FirstKeepalive, KeepaliveHandle};
-use super::lease::LocalLease;
+use super::lease::{LeaseKey, LocalLease};
 use super::registry::GrantRegistry;
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::loss::{GrantLoss, Loss};
 use crate::sync::lock;
 
+/// What this process does with a session when its last handle is dropped, or the client shuts
+/// down. A session's fate only moves down this list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SessionFate {
+    /// The session is this process's to close, and its grants are this process's to release.
+    Owned,
+    /// The session's grant spans steps. This step still owes its last keepalive.
+    Resumed,
+    /// The session's grant spans steps, and this step has sent its last keepalive.
+    Detached,
+    /// The session must expire, so not even an explicit close is sent.
+    LeftToExpire,
+}
+
 #[derive(Debug)]
 pub(crate) struct SharedSession {
-    pub(crate) id: SessionId,
+    pub(crate) key: LeaseKey,
     pub(crate) clock: Clock,
     pub(crate) lost: CancellationToken,
     pub(crate) keepalives: KeepaliveHandle<Arc<Self>>,
     lease: Mutex<LocalLease>,
     loss: OnceLock<Loss>,
+    fate: Mutex<SessionFate>,
     closed_in_cluster: AtomicBool,
     registry: Mutex<GrantRegistry>,
     /// A counter of the session's progress reports. It exists only if the session has a stall
@@ -42,24 +57,38 @@ pub(crate) struct SharedSession {
 
 impl SharedSession {
     pub(crate) fn new(
-        id: SessionId,
+        key: LeaseKey,
         lease: LocalLease,
         has_stall_limit: bool,
         clock: Clock,
         keepalives: KeepaliveHandle<Arc<Self>>,
     ) -> Self {
         Self {
-            id,
+            key,
             clock,
             lost: CancellationToken::new(),
             keepalives,
             lease: Mutex::new(lease),
             loss: OnceLock::new(),
+            fate: Mutex::new(SessionFate::Owned),
             closed_in_cluster: AtomicBool::new(false),
             registry: Mutex::default(),
             progress: has_stall_limit.then(AtomicU64::default),
             stalled: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn id(&self) -> SessionId {
+        self.key.session
+    }
+
+    pub(crate) fn fate(&self) -> SessionFate {
+        *lock(&self.fate)
+    }
+
+    pub(crate) fn set_fate(&self, next: SessionFate) {
+        let mut fate = lock(&self.fate);
+        *fate = next.max(*fate);
     }
 
     /// Hands the session to the keepalive task. If that has ended, nothing can renew the lease, so
@@ -95,7 +124,7 @@ impl SharedSession {
             // methods sees the other's write.
             progress.fetch_add(1, Ordering::SeqCst);
             if self.stalled.swap(false, Ordering::SeqCst) {
-                self.keepalives.wake(self.id);
+                self.keepalives.wake(self.key);
             }
         }
     }
@@ -126,10 +155,10 @@ impl SharedSession {
         if self.loss.set(loss).is_ok() {
             tracing::debug!(
                 target: "epoch_client::session::shared",
-                %loss, session = %self.id.hash(), "session lost"
+                %loss, session = %self.id().hash(), "session lost"
             );
             self.lost.cancel();
-            self.keepalives.forget(self.id);
+            self.keepalives.forget(self.key);
         }
     }
 

@@ -97,6 +97,8 @@ pub(super) struct NodeScript {
     pub(super) behind_nginx: bool,
     /// How many requests each keepalive stream has had.
     pub(super) stream_requests: Vec<usize>,
+    /// The keepalive stream that last asked for notices.
+    notified: Option<mpsc::WeakUnboundedSender<Result<v1::KeepAliveResponse, Status>>>,
     /// The epoch and the certificate of the next grant.
     pub(super) epoch: u64,
     pub(super) certificate: String,
@@ -223,6 +225,23 @@ impl FakeNode {
     /// Closes its connections in memory, as a restart does.
     pub(super) async fn hang_up(&self) {
         std::mem::take(&mut self.script().hang_up).cancel();
+        sleep(Duration::from_millis(1)).await;
+    }
+
+    /// Sends the notice that a grant was revoked, and waits until all tasks are idle.
+    pub(super) async fn notify_loss(&self, session_id: &str, scope: &str, epoch: u64) {
+        let lost = v1::LostGrant {
+            scope: scope.to_owned(),
+            epoch,
+            kind: "revoked".to_owned(),
+        };
+        let notice = v1::KeepAliveResponse {
+            session_id: session_id.to_owned(),
+            lost: vec![lost],
+            ..v1::KeepAliveResponse::default()
+        };
+        let stream = self.script().notified.clone().unwrap();
+        stream.upgrade().unwrap().send(Ok(notice)).unwrap();
         sleep(Duration::from_millis(1)).await;
     }
 
@@ -361,6 +380,7 @@ impl FakeNode {
             .is_some_and(|theirs| theirs != digest.to_string());
         let answer = v1::KeepAliveResponse {
             session_id: request.session_id,
+            ttl: Some(epoch_proto::duration::from_ms(epoch_clock::ms(TTL))),
             reason: reason.map(|reason| reason.to_string()),
             grants_differ: (script.compares && differs) || script.always_differs,
             ..v1::KeepAliveResponse::default()
@@ -377,6 +397,9 @@ impl FakeNode {
         self.script().stream_requests.push(0);
         while let Ok(Some(request)) = requests.message().await {
             self.script().stream_requests[stream] += 1;
+            if request.notify {
+                self.script().notified = Some(answers.downgrade());
+            }
             if let Some((answer, late_ms)) = self.keepalive(request) {
                 let answers = answers.clone();
                 tokio::spawn(async move {

@@ -6,9 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use epoch_core::SessionId;
-
-use crate::session_state::lease::LocalLease;
+use crate::session_state::lease::{LeaseKey, LocalLease};
 
 /// The state of a session's next keepalive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,9 +53,9 @@ impl KeepaliveStage {
 /// ordered by the end of their lease.
 #[derive(Debug, Default)]
 pub(super) struct KeepaliveSchedule {
-    slots: BTreeMap<SessionId, ScheduleSlot>,
-    queue: BTreeSet<(u64, SessionId)>,
-    ready: BTreeSet<(u64, SessionId)>,
+    slots: BTreeMap<LeaseKey, ScheduleSlot>,
+    queue: BTreeSet<(u64, LeaseKey)>,
+    ready: BTreeSet<(u64, LeaseKey)>,
 }
 
 #[derive(Debug)]
@@ -70,14 +68,14 @@ struct ScheduleSlot {
 impl KeepaliveSchedule {
     /// Reschedules a session. If `lease_end_ms` is given, the session is also queued as ready to
     /// send.
-    pub(super) fn set(&mut self, id: SessionId, wake_ms: u64, lease_end_ms: Option<u64>) {
-        self.remove(id);
-        self.queue.insert((wake_ms, id));
+    pub(super) fn set(&mut self, key: LeaseKey, wake_ms: u64, lease_end_ms: Option<u64>) {
+        self.remove(key);
+        self.queue.insert((wake_ms, key));
         if let Some(lease_end_ms) = lease_end_ms {
-            self.ready.insert((lease_end_ms, id));
+            self.ready.insert((lease_end_ms, key));
         }
         self.slots.insert(
-            id,
+            key,
             ScheduleSlot {
                 wake_ms,
                 lease_end_ms,
@@ -85,11 +83,11 @@ impl KeepaliveSchedule {
         );
     }
 
-    pub(super) fn remove(&mut self, id: SessionId) {
-        if let Some(slot) = self.slots.remove(&id) {
-            self.queue.remove(&(slot.wake_ms, id));
+    pub(super) fn remove(&mut self, key: LeaseKey) {
+        if let Some(slot) = self.slots.remove(&key) {
+            self.queue.remove(&(slot.wake_ms, key));
             if let Some(lease_end_ms) = slot.lease_end_ms {
-                self.ready.remove(&(lease_end_ms, id));
+                self.ready.remove(&(lease_end_ms, key));
             }
         }
     }
@@ -99,12 +97,12 @@ impl KeepaliveSchedule {
     }
 
     /// Takes the sessions that are due. The caller must reschedule or remove each.
-    pub(super) fn take_due(&mut self, now_ms: u64) -> Vec<SessionId> {
+    pub(super) fn take_due(&mut self, now_ms: u64) -> Vec<LeaseKey> {
         let due = std::iter::from_fn(|| match self.next_ms()? <= now_ms {
             true => self.queue.pop_first(),
             false => None,
         });
-        due.map(|(_, id)| id).collect()
+        due.map(|(_, key)| key).collect()
     }
 
     pub(super) fn has_ready(&self) -> bool {
@@ -112,8 +110,8 @@ impl KeepaliveSchedule {
     }
 
     /// Takes up to `count` ready sessions, the most urgent first. The caller must reschedule each.
-    pub(super) fn take_ready(&mut self, count: usize) -> Vec<SessionId> {
+    pub(super) fn take_ready(&mut self, count: usize) -> Vec<LeaseKey> {
         let ready = std::iter::from_fn(|| self.ready.pop_first());
-        ready.take(count).map(|(_, id)| id).collect()
+        ready.take(count).map(|(_, key)| key).collect()
     }
 }

@@ -18,6 +18,7 @@ use tonic::Status;
 
 use super::schedule::SentKeepalive;
 use crate::client::keepalive_stream_ended;
+use crate::session_state::lease::LeaseKey;
 use crate::transport::pool::{NodePool, RemoteNode};
 
 /// How long a stream is used before it is replaced. A stream names the leader only at its start, so
@@ -62,9 +63,12 @@ struct KeepaliveStream {
     /// The sender of the stream's requests, or `None` once the stream is draining. The queue is
     /// bounded by the number of sessions, since each has one request in flight.
     requests: Option<mpsc::UnboundedSender<KeepAliveRequest>>,
-    /// Each session's unanswered request. A session has at most one on a stream, because after a
-    /// time-out it uses another stream. So an answer always belongs to the request stored here.
-    in_flight: BTreeMap<SessionId, SentKeepalive>,
+    /// Each lease's unanswered request. A lease has at most one on a stream, because after a
+    /// time-out it uses another stream.
+    in_flight: BTreeMap<LeaseKey, SentKeepalive>,
+    /// For each session, the leases whose requests are unanswered, oldest first. The node answers in
+    /// that order. A forgotten lease keeps its place, so that its answer renews no other lease.
+    answer_order: BTreeMap<SessionId, VecDeque<LeaseKey>>,
     served_ms: Option<u64>,
     reader: AbortHandle,
 }
@@ -121,6 +125,7 @@ impl KeepaliveStreams {
             sent: 0,
             requests: Some(requests),
             in_flight: BTreeMap::new(),
+            answer_order: BTreeMap::new(),
             served_ms: None,
             reader: reader.abort_handle(),
         });
@@ -167,9 +172,11 @@ impl KeepaliveStreams {
     }
 
     /// Sends on the stream in use.
-    pub(super) fn send(&mut self, id: SessionId, sent: SentKeepalive, request: KeepAliveRequest) {
+    pub(super) fn send(&mut self, key: LeaseKey, sent: SentKeepalive, request: KeepAliveRequest) {
         if let Some(current) = &mut self.current {
-            current.in_flight.insert(id, sent);
+            current.in_flight.insert(key, sent);
+            let order = current.answer_order.entry(key.session).or_default();
+            order.push_back(key);
             current.sent += 1;
             if let Some(requests) = &current.requests {
                 // Ignore errors: a closed stream is reported by its `Ended` event.
@@ -178,16 +185,27 @@ impl KeepaliveStreams {
         }
     }
 
-    /// Removes and returns the session's unanswered request on stream `number`, now that its answer
-    /// has arrived. A request that has timed out is returned too.
-    pub(super) fn answered(&mut self, number: u64, id: SessionId) -> Option<SentKeepalive> {
-        self.stream(number)?.in_flight.remove(&id)
+    /// Removes and returns the session's oldest unanswered request on stream `number`, now that its
+    /// answer has arrived. A request that has timed out is returned too, but not that of a forgotten
+    /// lease.
+    pub(super) fn answered(
+        &mut self,
+        number: u64,
+        session: SessionId,
+    ) -> Option<(LeaseKey, SentKeepalive)> {
+        let stream = self.stream(number)?;
+        let order = stream.answer_order.get_mut(&session)?;
+        let key = order.pop_front()?;
+        if order.is_empty() {
+            stream.answer_order.remove(&session);
+        }
+        stream.in_flight.remove_entry(&key)
     }
 
-    /// Ignores all further answers for that session.
-    pub(super) fn forget(&mut self, id: SessionId) {
+    /// Ignores all further answers for that lease.
+    pub(super) fn forget(&mut self, key: LeaseKey) {
         for stream in self.current.iter_mut().chain(&mut self.draining) {
-            stream.in_flight.remove(&id);
+            stream.in_flight.remove(&key);
         }
     }
 
