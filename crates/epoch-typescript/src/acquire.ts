@@ -70,6 +70,7 @@ async function take(hold: Hold, barriers: readonly object[]): Promise<void> {
   const unseen = holdsOf(hold.scope).filter(({ state, session }) => state === 'closing' && session.mayHoldUnseen);
   if (unseen.length > 0) await pause(RELEASE_MS, { event: Promise.all(unseen.map(({ closed }) => closed)) });
   try {
+    await hold.beforeOpen();
     await hold.session.acquire();
   } catch (error) {
     throw explained(hold, await hold.explain(error));

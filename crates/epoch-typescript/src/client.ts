@@ -111,7 +111,7 @@ export class Client {
     if (delivery?.state === 'failed') throw await delivery.refusal(cluster);
     if (delivery?.state === 'returned') refuseLeftoverWork(delivery);
     if (!request.attempt && !ambient) refuseLeftoverWork();
-    delivery?.use(cluster);
+    delivery?.use(cluster, request.scope);
     const hold = new Hold(cluster, request, delivery);
     await acquire(hold, options);
     const current = ambient ? ambientDelivery() : delivery;

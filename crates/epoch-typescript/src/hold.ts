@@ -47,7 +47,8 @@ export class Hold implements Lease {
     this.scope = request.scope;
     this.guardSchema = cluster.settings.guardSchema;
     this.#delivery = delivery;
-    this.#session = new Session(cluster, { ...request, attempt: delivery?.attempt }, () => this.#review());
+    const attempt = delivery?.attemptFor?.(request.scope) ?? delivery?.attempt;
+    this.#session = new Session(cluster, { ...request, attempt }, () => this.#review());
     this.signal = polling(this.#lost.signal, () => this.loss());
     this.closed = new Promise((resolve) => (this.#markClosed = resolve));
     addHold(this);
@@ -112,6 +113,14 @@ export class Hold implements Lease {
     // it.
     this.hasThrown ||= !('gateway' in cause.detail);
     this.#review();
+  }
+
+  async beforeOpen(): Promise<void> {
+    await this.#delivery?.beforeOpen?.(this.#session.cluster);
+  }
+
+  recordWrite(intent: string, isReplayed: boolean): void {
+    this.#delivery?.recordWrite?.(this.scope, intent, isReplayed);
   }
 
   /** Registers the hold with its attempt, so that the grant is lost when the attempt ends. */

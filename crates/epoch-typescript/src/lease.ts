@@ -46,6 +46,11 @@ export interface Lease {
   /** Marks the grant as lost, with a guard's refusal as the cause. */
   lose(cause: GrantLost): void;
   progress(): void;
+  /**
+   * Tells the grant's attempt that a guard replayed a write, or that the write may have taken effect. A lease from
+   * an older copy of the package lacks the method.
+   */
+  recordWrite?(intent: string, isReplayed: boolean): void;
   /** Keeps the scope held until `ended` settles, even after the block's end. `end` does not wait for `ended`. */
   keepFor(ended: Promise<unknown>): void;
   /** Ends the block, and never rejects. `when` completes the message "the grant was released ...". */

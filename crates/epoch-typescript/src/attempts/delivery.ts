@@ -10,14 +10,25 @@ export class Delivery {
    * The state of the job's function. An attempt that is only named in options has no function, and stays `running`.
    */
   state: 'running' | 'returned' | 'failed' = 'running';
-  /** The number of a higher attempt that a grant has discovered. It is kept even if the job swallows the error. */
-  #replacedBy: number | undefined;
+  /** A higher attempt that a grant has discovered. It is kept even if the job swallows the error. */
+  #replaced: { task: string; by: number } | undefined;
   /** The clusters from which this attempt has requested a grant. */
   readonly #clusters = new Set<Cluster>();
+  /** The task names under which this attempt has requested a grant. */
+  readonly #tasks = new Set<string>();
   /** The grants that were handed out, and whose blocks have not ended. */
   readonly holds = new Set<{ abandon(): void }>();
 
   constructor(readonly attempt: TaskAttempt) {}
+
+  // The next three methods exist only if another job may have the same task name. See `bullmq/ambiguous.ts`.
+
+  /** Returns the attempt that a session for `scope` names to the cluster. Intents still derive from `attempt`. */
+  attemptFor?(scope: string): TaskAttempt;
+  /** Runs before each of the attempt's sessions is opened. */
+  beforeOpen?(cluster: Cluster): Promise<void>;
+  /** Records that a guard replayed a write, or that the write may have taken effect. */
+  recordWrite?(scope: string, intent: string, isReplayed: boolean): void;
 
   /** Ends the attempt and abandons its grants, so that no later write contradicts the job's reported outcome. */
   end(state: 'returned' | 'failed'): void {
@@ -25,8 +36,9 @@ export class Delivery {
     for (const hold of this.holds) hold.abandon();
   }
 
-  use(cluster: Cluster): void {
+  use(cluster: Cluster, scope: string): void {
     this.#clusters.add(cluster);
+    this.#tasks.add((this.attemptFor?.(scope) ?? this.attempt).task);
   }
 
   /**
@@ -48,7 +60,7 @@ export class Delivery {
   async explain(cluster: Cluster, error: unknown): Promise<unknown> {
     if (!(error instanceof EpochError)) return error;
     if (error instanceof AttemptReplaced) {
-      if (this.#isOwn(error)) this.#replacedBy = error.replacedBy;
+      if (this.#isOwn(error)) this.#replaced = { task: String(error.detail.task), by: error.replacedBy };
       return error;
     }
     const isLoss = error.reason === 'SESSION_EXPIRED' || error instanceof GrantLost;
@@ -66,7 +78,7 @@ export class Delivery {
   async refresh(): Promise<void> {
     const answers = await Promise.allSettled([...this.#clusters].map((cluster) => this.#ask(cluster)));
     const failure = answers.find((answer) => answer.status === 'rejected');
-    if (failure && this.#replacedBy === undefined) throw failure.reason;
+    if (failure && !this.#replaced) throw failure.reason;
   }
 
   /**
@@ -74,9 +86,9 @@ export class Delivery {
    * the error with which the work ended.
    */
   knownReplacement(cause?: unknown): AttemptReplaced | undefined {
-    if (this.#replacedBy === undefined) return undefined;
+    if (!this.#replaced) return undefined;
     if (cause instanceof AttemptReplaced && this.#isOwn(cause)) return cause;
-    return replacementOf(this.attempt, this.#replacedBy, cause);
+    return replacementOf({ ...this.attempt, task: this.#replaced.task }, this.#replaced.by, cause);
   }
 
   /** Returns the job's result or throws its error. If a higher attempt is known, throws `AttemptReplaced` instead. */
@@ -89,12 +101,18 @@ export class Delivery {
   }
 
   async #ask(cluster: Cluster): Promise<void> {
-    if (this.#replacedBy !== undefined) return;
-    const highest = await highestAttempt(cluster, this.attempt.task);
-    if (highest > this.attempt.attempt) this.#replacedBy = highest;
+    for (const task of this.#tasksInUse()) {
+      if (this.#replaced) return;
+      const highest = await highestAttempt(cluster, task);
+      if (highest > this.attempt.attempt) this.#replaced = { task, by: highest };
+    }
   }
 
   #isOwn({ detail }: AttemptReplaced): boolean {
-    return detail.task === this.attempt.task && detail.attempt === this.attempt.attempt;
+    return this.#tasksInUse().includes(String(detail.task)) && detail.attempt === this.attempt.attempt;
+  }
+
+  #tasksInUse(): string[] {
+    return this.#tasks.size > 0 ? [...this.#tasks] : [this.attempt.task];
   }
 }

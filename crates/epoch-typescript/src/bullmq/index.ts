@@ -6,14 +6,20 @@ import { Delivery } from '../attempts/delivery.js';
 import { checkAttempt, type TaskAttempt, taskName } from '../attempts/task.js';
 import { AttemptReplaced, UsageError } from '../errors.js';
 import { keepThreadReady } from '../keepalive/index.js';
-import { kindOf } from '../values.js';
+import { checkOptions, kindOf } from '../values.js';
+import { AmbiguousDelivery } from './ambiguous.js';
 
 /**
  * Advice that is appended to the message of `AttemptReplaced`. BullMQ stores only the newest delivery's error.
- * That delivery gets `AttemptReplaced` only if the job's attempt count was reset, so the advice covers that case.
+ * That delivery gets `AttemptReplaced` only if its count went back, or if another job has its task, so the advice
+ * covers those cases.
  */
-const AFTER_A_RESET =
-  '. If the job was retried with resetAttemptsStarted, run `epochctl task clear` for this task, and retry it again';
+const IF_STILL_WANTED =
+  '. If Redis was restored, or the job was retried with resetAttemptsStarted, run `epochctl task clear` for this ' +
+  'task, and retry the job. If a job in another Redis database has the same id and timestamp, give each job a ' +
+  'random jobId';
+/** Recognises `AttemptReplaced` in a job's `failedReason`, whichever version of the package threw it. */
+const WAS_REPLACED = / was replaced by attempt \d/;
 
 /** What `Job` and `SandboxedJob` have in common. */
 export interface DeliveredJob {
@@ -21,9 +27,19 @@ export interface DeliveredJob {
   readonly queueQualifiedName: string;
   readonly timestamp: number;
   readonly attemptsStarted: number;
+  readonly attemptsMade?: number | undefined;
+  readonly failedReason?: string | undefined;
   readonly stalledCounter?: number | undefined;
   /** One entry for each failure. In a sandboxed job, the list is a JSON string. */
   readonly stacktrace?: readonly string[] | string | null | undefined;
+}
+
+export interface FenceJobsOptions {
+  /**
+   * States that no other Redis database or server has a job with this job's prefix, queue name and id: you have
+   * only one, or each job gets a random `jobId`. You can change the option while jobs run. Default: false.
+   */
+  uniqueIds?: boolean | undefined;
 }
 
 /**
@@ -37,10 +53,14 @@ export interface DeliveredJob {
  *   be too low with `stackTraceLimit`, or after the job has moved itself. The job then gets `ScopeHeld`, or gets
  *   `AttemptReplaced` until you run `epochctl task clear`.
  * - A reused job id, and each run of a job scheduler, is another task, unless you set the same `timestamp`.
+ * - Without `uniqueIds`, another tenant's job may have the same id and timestamp. So a retry replaces earlier
+ *   deliveries only in the scopes that it asks for. A replayed write causes a warning, and fails the job for good
+ *   if an earlier delivery does not explain it.
  * - If your version of BullMQ lacks `attemptsStarted`, jobs fail with `UsageError`.
  */
 export function fenceJobs<Job extends DeliveredJob, Result>(
   processor: (job: Job, token?: string, signal?: AbortSignal) => Result | PromiseLike<Result>,
+  options: FenceJobsOptions = {},
 ): (job: Job, token?: string, signal?: AbortSignal) => Promise<Result> {
   if (typeof processor !== 'function') {
     throw new UsageError(
@@ -48,16 +68,20 @@ export function fenceJobs<Job extends DeliveredJob, Result>(
         'for a sandboxed processor, write `export default fenceJobs(processor)` in its file',
     );
   }
+  checkOptions('fenceJobs()', options, ['uniqueIds']);
+  const { uniqueIds = false } = options;
+  if (typeof uniqueIds !== 'boolean') throw new UsageError(`uniqueIds must be true or false, not ${kindOf(uniqueIds)}`);
   keepThreadReady();
   // BullMQ passes the signal only to a function with three parameters.
   return async (job, token, signal) => {
-    const delivery = new Delivery(attemptOf(job));
+    const attempt = attemptOf(job);
+    const delivery = uniqueIds ? new Delivery(attempt) : new AmbiguousDelivery(attempt, explainsReplays(job, attempt));
     const outcome = await runAttempt(delivery, () => processor(job, token, signal));
     try {
       // No call to the cluster is needed: BullMQ accepts an outcome only with the newest delivery's token.
       return delivery.conclude(outcome);
     } catch (error) {
-      if (error instanceof AttemptReplaced) error.message += AFTER_A_RESET;
+      if (error instanceof AttemptReplaced) error.message += IF_STILL_WANTED;
       throw error;
     }
   };
@@ -75,6 +99,14 @@ function attemptOf(job: DeliveredJob): TaskAttempt {
   // A job's id can be reused once the job is removed. The timestamp distinguishes jobs with the same id.
   const task = taskName('bullmq', queueQualifiedName, id, String(timestamp));
   return checkAttempt({ task, attempt: Math.max(attemptsStarted, failedDeliveries(job) + 1) });
+}
+
+/**
+ * Whether the job's own history explains a replayed write. It does not if this is the first delivery, or if the
+ * last delivery was refused while BullMQ still waited for it: then something else has worked under the task's name.
+ */
+function explainsReplays({ attemptsMade = 0, failedReason = '' }: DeliveredJob, { attempt }: TaskAttempt): boolean {
+  return (attempt > 1 || attemptsMade > 0) && !WAS_REPLACED.test(failedReason);
 }
 
 /**

@@ -48,6 +48,11 @@ export interface Sending {
   readonly foreign: 'none' | 'errors' | 'all';
 }
 
+/** Tells the grant's attempt of a call's outcome, unless the call has left its intent unused. */
+export function recordOutcome(lease: Lease, intent: unknown, outcome: Outcome): void {
+  if (typeof intent === 'string' && outcome !== 'no_effect') lease.recordWrite?.(intent, outcome === 'replayed');
+}
+
 export function ownsReplay({ foreign }: Sending, { isError }: { isError: boolean }): boolean {
   return foreign === 'none' || (foreign === 'errors' && !isError);
 }

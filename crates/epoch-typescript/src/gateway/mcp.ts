@@ -8,7 +8,7 @@ import { createHash, randomUUID } from 'node:crypto';
 import { CallInDoubt, CertificateInvalid, type EpochError, fromGateway, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { credentials, membersOf, refused, repeatBarrier, unreachable } from './call.js';
-import { guessesOf, type Outcome, ownsReplay, type Sending } from './guesses.js';
+import { guessesOf, type Outcome, ownsReplay, recordOutcome, type Sending } from './guesses.js';
 import { warnOfFailure, warnOfGuess } from './replay-warnings.js';
 import { isReplayedError, reportReplay } from './replays.js';
 import { ANY_RESULT, isAnswer, methodsFor, outageOf, requestOf } from './sdks.js';
@@ -102,14 +102,17 @@ export class ToolFence {
     const guesses = guessesOf(lease, 'tool');
     const sending = guesses.begin(this.#id, hasOwnIntent ? undefined : digestOf(name, args));
     const named = hasOwnIntent ? message : withMeta(message, [['intent', sending.intent]]);
+    const intent = named.params?._meta?.['epochd/intent'];
     try {
       const result = await this.#send(lease, named, rest);
       const outcome = outcomeOf(result);
       if (outcome === 'delegated') this.#beginTask(lease, taskIdOf(result), sending);
       else guesses.end(sending, outcome);
+      recordOutcome(lease, intent, outcome);
       if (outcome !== 'replayed' || ownsReplay(sending, { isError: false })) return result;
     } catch (error) {
       guesses.end(sending, outcomeOfError(error));
+      recordOutcome(lease, intent, outcomeOfError(error));
       if (!isReplayedError(error) || ownsReplay(sending, { isError: true })) throw error;
     }
     return this.#sendWithIntent(lease, message, rest);

@@ -5,7 +5,7 @@
 import { createHash } from 'node:crypto';
 import { EpochError } from '../errors.js';
 import type { Lease } from '../lease.js';
-import { guessesOf, type Outcome, ownsReplay } from './guesses.js';
+import { guessesOf, type Outcome, ownsReplay, recordOutcome } from './guesses.js';
 import { startOfBody } from './wire.js';
 
 const READS = ['GET', 'HEAD', 'OPTIONS'];
@@ -28,11 +28,14 @@ export async function sendWithIntent(
   const sending = guesses.begin(url.origin, needsKey ? await digestOf(lease.scope, url, hop) : undefined);
   const headers = needsKey ? { ...hop.headers, 'idempotency-key': sending.intent } : hop.headers;
   const response = await send({ ...hop, headers }).catch((error: unknown) => {
-    guesses.end(sending, error instanceof EpochError ? 'no_effect' : 'unanswered');
+    const outcome = error instanceof EpochError ? 'no_effect' : 'unanswered';
+    guesses.end(sending, outcome);
+    recordOutcome(lease, headers['idempotency-key'], outcome);
     throw error;
   });
   const outcome = outcomeOf(response);
   guesses.end(sending, outcome);
+  recordOutcome(lease, headers['idempotency-key'], outcome);
   if (outcome !== 'replayed' || ownsReplay(sending, { isError: !response.ok })) return response;
   await startOfBody(response);
   return sendWithIntent(lease, url, hop, send);

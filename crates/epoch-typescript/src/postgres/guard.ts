@@ -113,6 +113,7 @@ export class Guard {
       values: [write.intent ?? null, write.expectedRevision?.toString() ?? null, write.digest ?? null],
     });
     const [replayed, revision, outcome] = row as [boolean, number, string | null];
+    if (write.intent !== undefined) this.#lease.recordWrite?.(write.intent, replayed);
     return { replayed, revision, outcome: outcome === null ? undefined : Buffer.from(outcome, 'hex') };
   }
 

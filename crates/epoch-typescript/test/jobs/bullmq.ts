@@ -4,7 +4,7 @@ import { type Job, Queue } from 'bullmq';
 import { nodes } from '../postgres/stage.js';
 import { freeAddresses, until, untilListening } from '../support/cluster.js';
 import { beforeServersStop, start } from './stage.js';
-import { type JobSystem, WorkerProcess } from './stories.js';
+import { type Differences, type JobSystem, WorkerProcess } from './stories.js';
 
 const [address = ''] = await freeAddresses(1);
 export const REDIS_URL = `redis://${address}`;
@@ -26,8 +26,8 @@ export async function outcomeOf(queue: Queue, job: Job): Promise<unknown> {
   return (await job.isFailed()) ? ended?.failedReason : ended?.returnvalue;
 }
 
-export async function bullmq(REDELIVERY: 'stall' | 'time-out'): Promise<JobSystem> {
-  const workers = await WorkerProcess.pair('bullmq', { REDIS_URL, REDELIVERY });
+export async function bullmq(REDELIVERY: 'stall' | 'time-out', each: Differences = {}): Promise<JobSystem> {
+  const workers = await WorkerProcess.pair('bullmq', { REDIS_URL, REDELIVERY }, each);
   const submit = async (id: string) => {
     const queue = openQueue(id);
     const job = await queue.add('report', id, REDELIVERY === 'stall' ? {} : { attempts: 2 });

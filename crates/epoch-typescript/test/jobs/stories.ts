@@ -7,6 +7,9 @@ import { nodes, subject } from '../postgres/stage.js';
 import { until } from '../support/cluster.js';
 import { mails, start } from './stage.js';
 
+/** What sets one worker of a pair apart: the folder of another release of the package, or further variables. */
+export type Differences = Partial<Record<'a' | 'b', { folder?: string; variables?: object }>>;
+
 export class WorkerProcess {
   readonly #reports: [string, string][] = [];
 
@@ -14,10 +17,11 @@ export class WorkerProcess {
     child.on('message', (report: [string, string]) => this.#reports.push(report));
   }
 
-  static async pair(program: string, variables: object): Promise<{ a: WorkerProcess; b: WorkerProcess }> {
-    const named = async (WORKER_NAME: string) => {
-      const args = [`test/jobs/programs/${program}.js`];
-      const worker = new WorkerProcess(await start(process.execPath, args, { ...variables, WORKER_NAME }));
+  static async pair(program: string, variables: object, each: Differences = {}): Promise<Pick<JobSystem, 'a' | 'b'>> {
+    const named = async (WORKER_NAME: 'a' | 'b') => {
+      const { folder = '.', variables: own } = each[WORKER_NAME] ?? {};
+      const args = [`${folder}/test/jobs/programs/${program}.js`];
+      const worker = new WorkerProcess(await start(process.execPath, args, { ...variables, ...own, WORKER_NAME }));
       await worker.reported('idle');
       return worker;
     };

@@ -54,8 +54,8 @@ test('a reset that leaves no trace of earlier deliveries is refused, and the adv
   assert.equal(await outcomeOf(queue, job), 'late');
   await grants[1]?.release();
   await job.retry('failed', { resetAttemptsStarted: true });
-  assert.match(String(await outcomeOf(queue, job)), /replaced by attempt 2.*epochctl task clear/);
-  await nodes.epochctl('task', 'clear', grants[0]?.task ?? '');
+  const advice = /of "(.+)" was replaced by attempt 2.*epochctl task clear/.exec(String(await outcomeOf(queue, job)));
+  await nodes.epochctl('task', 'clear', advice?.[1] ?? assert.fail('no advice'));
   assert.equal(await retried(queue, job), 'done');
   assert.equal(grants[2]?.attempt, 1);
 });
