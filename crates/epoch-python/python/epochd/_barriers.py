@@ -7,23 +7,15 @@ import inspect
 from collections.abc import Sequence
 from typing import Any
 
-from ._drivers import driver_for, kinds_of
+from ._drivers import Driver, driver_for, kinds_of
 from ._errors import UsageError
 from ._gateway.http import Gateway
 from ._gateway.tools import is_tool_client, raise_tool_barrier
 from ._grant import Grant
+from ._guard_postgres import PostgresGuard
+from ._guard_sqlite import SqliteGuard
 from ._objects.store import ObjectStore
-
-#: Maps each engine or pool class to its method that borrows a connection for a `with` block.
-_LENDERS = {
-    ("sqlalchemy", "Engine"): "connect",
-    ("psycopg_pool", "ConnectionPool"): "connection",
-}
-_ASYNC_LENDERS = {
-    ("sqlalchemy", "AsyncEngine"): "connect",
-    ("psycopg_pool", "AsyncConnectionPool"): "connection",
-    ("asyncpg", "Pool"): "acquire",
-}
+from ._pools import borrowed, borrowed_async, is_async_pool, is_blocking_pool
 
 
 def raise_barriers(grant: Grant, targets: Sequence[object]) -> None:
@@ -33,12 +25,10 @@ def raise_barriers(grant: Grant, targets: Sequence[object]) -> None:
             target._raise_barrier(grant._lease)
         elif isinstance(target, ObjectStore):
             grant.advance(target)
-        elif lend := _lender(target, _LENDERS):
-            with lend() as connection:
+        elif is_blocking_pool(target):
+            with borrowed(target) as connection:
                 grant.advance(connection)
-        elif (
-            is_tool_client(target) or _lender(target, _ASYNC_LENDERS) or driver_for(target).is_async
-        ):
+        elif is_tool_client(target) or is_async_pool(target) or driver_for(target).is_async:
             raise UsageError(
                 f"the barrier's {type(target).__name__} is async; use `async with` for the grant"
             )
@@ -58,15 +48,41 @@ async def raise_barriers_async(grant: Grant, targets: Sequence[Any]) -> None:
             await raise_tool_barrier(target, grant._lease)
         elif isinstance(target, ObjectStore):
             await grant.objects(target).aadvance()
-        elif lend := _lender(target, _ASYNC_LENDERS):
-            async with lend() as connection:
+        elif is_async_pool(target):
+            async with borrowed_async(target) as connection:
                 await grant.advance(connection)
-        elif isinstance(target, Gateway) or _lender(target, _LENDERS):
+        elif isinstance(target, Gateway) or is_blocking_pool(target):
             await asyncio.to_thread(raise_barriers, grant, [target])
         elif inspect.isawaitable(raised := grant.advance(target)):
             await raised
 
 
-def _lender(target: object, methods: dict[tuple[str, str], str]) -> Any:
-    found = kinds_of(target) & methods.keys()
-    return getattr(target, methods[found.pop()]) if found else None
+def end_reads(targets: Sequence[object]) -> None:
+    """Makes each SQLAlchemy session that has only read give its connection back, before a wait.
+
+    The barrier would end that transaction anyway, but only in the holder. A new waiter could then
+    take the holder's connection, and leave none in the pool for the holder's work.
+    """
+    for driver in _sessions(targets):
+        if not driver.is_async:
+            driver.call(_end_read(driver))
+
+
+async def end_reads_async(targets: Sequence[object]) -> None:
+    """The async form of `end_reads`."""
+    for driver in _sessions(targets):
+        await _end_read(driver)
+
+
+def _sessions(targets: Sequence[object]) -> list[Driver]:
+    names = ("Session", "AsyncSession", "scoped_session", "async_scoped_session")
+    kinds = {("sqlalchemy", name) for name in names}
+    return [driver_for(target) for target in targets if kinds_of(target) & kinds]
+
+
+async def _end_read(driver: Driver) -> None:
+    if not await driver.in_transaction() or driver.is_joined() or not await driver.is_implicit():
+        return
+    if not await (SqliteGuard if driver.is_sqlite else PostgresGuard).has_written(driver):
+        async with driver.take_over():
+            pass

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 import weakref
 from typing import Any, Callable
 
 from ._calls import when_done
 from ._lease import Lease
+
+#: After a loss, the cancellation waits this long for a running COMMIT. An interrupted COMMIT may be
+#: stored or not, and only its answer tells which. The wait is bounded, since none may come.
+_COMMIT_SECONDS_MAX = 5.0
+_COMMIT_POLL_SECONDS = 0.005
 
 
 class Canceller:
@@ -26,7 +32,22 @@ class Canceller:
             self._earlier = task.cancelling()
 
     def start(self) -> None:
-        when_done(self._lease.lost, self._cancel)
+        self._lease.commits.enter()
+        when_done(self._lease.lost, self._follow_loss)
+
+    def _follow_loss(self) -> None:
+        if self._task() is not None:
+            self._lease.commits.doubt_own()
+            # Let a task whose own COMMIT was just answered run first, so that it sees the answer.
+            deadline = time.monotonic() + _COMMIT_SECONDS_MAX
+            asyncio.get_running_loop().call_soon(self._cancel_after_commits, deadline)
+
+    def _cancel_after_commits(self, deadline: float) -> None:
+        if self._lease.commits.is_running and time.monotonic() < deadline:
+            loop = asyncio.get_running_loop()
+            loop.call_later(_COMMIT_POLL_SECONDS, self._cancel_after_commits, deadline)
+        else:
+            self._cancel()
 
     def _cancel(self) -> None:
         task = self._task()
@@ -40,6 +61,7 @@ class Canceller:
 
         Returns whether `error` is a cancellation that only this object caused.
         """
+        self._lease.commits.leave()
         task, self._task = self._task(), lambda: None
         if task is None or not self._has_cancelled:
             return False

@@ -15,6 +15,7 @@ ABORTED = (
     "an error that was caught has aborted the transaction, and nothing of it is stored; let the "
     "error leave the block, or run the statement that may fail in a savepoint"
 )
+_SAVE_WORK = "stop, and save unwritten work outside the scope"
 
 
 class Error(Exception):
@@ -66,11 +67,31 @@ class GrantLost(Error, RuntimeError):
         """
         return int(self.detail.get("committed", 0))
 
+    @property
+    def in_doubt(self) -> int:
+        """How many transactions may or may not be stored, because their COMMIT got no answer.
+
+        This includes an async transaction of your own that was open, after `Grant.admit`, when the
+        loss cancelled the block. To find out, read the data or repeat the write's intent.
+        """
+        return int(self.detail.get("in_doubt", 0))
+
     def __str__(self) -> str:
-        if not self.committed:
-            return super().__str__()
-        stored = f"{self.committed} of its transactions had committed, and that work is stored"
-        return f"{super().__str__()}; before the block ended, {stored}"
+        text = super().__str__()
+        if not self.committed and not self.in_doubt:
+            return text
+        parts = [text.replace(f"; {_SAVE_WORK}", "")]
+        if self.committed:
+            stored = f"{self.committed} of its transactions had committed, and that work is stored"
+            parts.append(f"before the block ended, {stored}")
+        if self.in_doubt:
+            parts.append(
+                f"the outcome of {self.in_doubt} of its transactions is unknown, and that work may "
+                "be stored: check before you repeat it"
+            )
+        if _SAVE_WORK in text:
+            parts.append("stop, and save any other work outside the scope")
+        return "; ".join(parts)
 
 
 class Refused(Error):
@@ -194,7 +215,7 @@ def from_json(text: str) -> Error:
     if (detail.get("next_step") or "") not in detail["message"]:
         parts.append(detail["next_step"])
     if kind is GrantLost:
-        parts.append("stop, and save unwritten work outside the scope")
+        parts.append(_SAVE_WORK)
     elif kind is Superseded and detail.get("intent_recorded"):
         parts.append("this write is already stored: save only what came after it")
     elif kind is Superseded:

@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, overload
 
 from ._drivers import AsyncConnection, Connection, driver_for
-from ._errors import UsageError
+from ._errors import GrantLost, UsageError
 from ._guard import Guard
 from ._guard_postgres import PostgresGuard
 from ._guard_sqlite import SqliteGuard
 from ._lease import Lease, Lost
 from ._objects.granted import Objects
+from ._objects.steps import awaited, blocking, result
 from ._objects.store import ObjectStore
 from ._records import GrantRecords
 from ._settings import Path
 from ._write import Admission, Write, as_bytes, intent_id
+
+#: A challenge becomes an audience of the certificate. If any text passed, a service could get a
+#: certificate that is meant for another service.
+_CHALLENGE = re.compile(r"epochd-challenge:[A-Za-z0-9_-]{1,64}")
 
 
 class Grant(GrantRecords):
@@ -48,6 +54,43 @@ class Grant(GrantRecords):
     def certificate(self) -> str:
         """The signed proof of this grant. It is renewed in the background: read it for each use."""
         return self._lease.certificate()
+
+    async def _certify(self, challenge: str | None = None) -> str:
+        """Returns a fresh certificate from the cluster, for a service that writes on your behalf.
+
+        After its database's crash, restore or failover, the guard refuses `certificate` with
+        `NOT_READY` (SQLSTATE ZE008). Let the service return the `challenge` of that error's DETAIL,
+        and pass it here: the guard accepts the result at once. After that write has committed,
+        `certificate` works again.
+
+        Without a challenge, the result also becomes `certificate`. The guard accepts it only if it
+        was issued after the guard's cutoff.
+        """
+        is_challenge = isinstance(challenge, str) and _CHALLENGE.fullmatch(challenge)
+        if challenge is not None and not is_challenge:
+            raise UsageError(
+                "challenge is not a guard's challenge, which begins with 'epochd-challenge:'; give "
+                "the field `challenge` of the JSON in the SQL error's DETAIL"
+            )
+        lease = self._lease
+        lease.check()
+        try:
+            return await result(lease.certify() if challenge is None else lease.answer(challenge))
+        except GrantLost as lost:
+            lease.lose(lost)
+            raise
+
+    certify, acertify = blocking(_certify), awaited(_certify)
+
+    @property
+    def committed(self) -> int:
+        """How many `transaction` blocks have committed under this grant's block."""
+        return self._lease.commits.stored
+
+    @property
+    def in_doubt(self) -> int:
+        """How many transactions may or may not be stored. See `GrantLost.in_doubt`."""
+        return self._lease.commits.in_doubt
 
     def check(self) -> None:
         """Raises `GrantLost` if the grant is lost. It makes no call to the cluster."""
@@ -185,6 +228,10 @@ class Grant(GrantRecords):
         - Django's `set_rollback(True)` and `psycopg.Rollback` roll back without an error.
         - If you commit inside the block, the earlier writes are stored. The end raises `UsageError`
           if a write may have followed, and always on SQLite.
+
+        A loss of the grant does not interrupt the COMMIT, unless that takes over 5 s more. Your own
+        cancellation does, and so can a time-out or a lost connection. The transaction may then be
+        stored or not, and counts in `in_doubt`. With an `intent`, you can safely repeat it.
         """
         write = Write(self.scope if scope is None else scope, intent, payload, expected_revision)
         guard = self._guard(connection)

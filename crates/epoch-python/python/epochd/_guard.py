@@ -61,6 +61,8 @@ class Guard(ABC):
                 has_failed = await self.driver.watch_failure(is_open)
                 connection_id = await self.driver.connection_id()
                 await self._keep_for(Admitted(connection_id, self.identity, is_open, has_failed))
+                if self.driver.is_async:
+                    self.lease.commits.watch_own(connection_id, is_open)
             await self.driver.reload()
         return admission
 
@@ -76,7 +78,7 @@ class Guard(ABC):
         # A rollback that the application requests through its driver is not a failure. psycopg's
         # `Rollback` exception is such a request: it skips the checks below, and `block` swallows
         # it.
-        has_ended_early = commits = begins_again = False
+        begins_again = has_ended_early = False
         with self._explaining_disconnect(), ExitStack() as after_block:
             async with block:
                 try:
@@ -91,14 +93,22 @@ class Guard(ABC):
                         has_ended_early = not await self._is_intact()
                         if self.lease.outlived is not None and not has_ended_early:
                             raise self.lease.outlived
-                        commits = True
+                        # The end of `block` commits, and `after_block` sees the outcome.
+                        after_block.enter_context(self.lease.commits.committing(self._is_refusal))
+            if has_ended_early:
+                await self._require_committed()
         if begins_again:
             async with self.transaction(write) as admission:
                 yield admission
-        if has_ended_early:
-            await self._require_committed()
-        if commits:
-            self.lease.commits += 1
+
+    def _is_refusal(self, error: BaseException) -> bool:
+        """Whether this error of a COMMIT proves that nothing is stored.
+
+        A cancellation, a client's time-out and a lost connection prove nothing.
+        """
+        if not isinstance(error, Exception) or is_disconnect(error):
+            return False
+        return self.driver.is_sqlite or isinstance(error, Error) or bool(diagnose(error)[0])
 
     @contextmanager
     def _explaining_disconnect(self) -> Iterator[None]:
@@ -110,6 +120,7 @@ class Guard(ABC):
             yield
         except Exception as error:
             if is_disconnect(error) and (loss := self.lease.real_loss()) is not None:
+                self.lease.commits.report_in(loss)
                 raise loss from error
             raise
 
@@ -187,7 +198,7 @@ class Guard(ABC):
         Raises `UsageError` unless the driver began that transaction implicitly, and it has only
         read so far.
         """
-        if not await self.driver.is_implicit() or await self._has_written():
+        if not await self.driver.is_implicit() or await self.has_written(self.driver):
             raise UsageError(
                 "the connection is in a transaction already, which you or another task began, or "
                 f"which has changes or was refused; {next_step}"
@@ -300,6 +311,7 @@ class Guard(ABC):
     async def _fail_at_commit(self) -> None:
         """Makes the commit of the empty transaction raise."""
 
+    @staticmethod
     @abstractmethod
-    async def _has_written(self) -> bool:
+    async def has_written(driver: Driver) -> bool:
         """Whether the open transaction may have changed something, or was refused."""

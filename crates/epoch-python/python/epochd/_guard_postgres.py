@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any, NamedTuple
 
-from ._drivers import Row, diagnose, is_aborted
+from ._drivers import Driver, Row, diagnose, is_aborted
 from ._drivers.errors import TRANSACTION_FAILED
 from ._errors import (
     ABORTED,
@@ -371,5 +371,6 @@ class PostgresGuard(Guard):
     async def _fail_at_commit(self) -> None:
         await self.driver.run(_FAIL_AT_COMMIT)
 
-    async def _has_written(self) -> bool:
-        return await self.driver.row(_HAS_WRITTEN) != (False,)
+    @staticmethod
+    async def has_written(driver: Driver) -> bool:
+        return await driver.row(_HAS_WRITTEN) != (False,)

@@ -280,9 +280,10 @@ class SqliteGuard(Guard):
             for statement in _FAIL_AT_COMMIT:
                 await self.driver.run(statement)
 
-    async def _has_written(self) -> bool:
+    @staticmethod
+    async def has_written(driver: Driver) -> bool:
         # sqlite3 begins a transaction only for a write.
-        return await self.driver.sqlite_is_in_transaction()
+        return await driver.sqlite_is_in_transaction()
 
 
 def _fence(row: Row | None) -> Any:

@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import Any, Callable, TypeVar, cast
 
 from ._attempt import Attempt
-from ._barriers import raise_barriers, raise_barriers_async
+from ._barriers import end_reads, end_reads_async, raise_barriers, raise_barriers_async
 from ._calls import awaitable
 from ._canceller import Canceller
 from ._current import set_current, unset_current
@@ -65,6 +65,8 @@ class Hold:
     def __enter__(self) -> Grant:
         lease = self._begin()
         try:
+            if lease.arguments.wait:
+                end_reads(self._barriers)
             lease.start()
             grant = self._take_grant(lease)
             if barriers := self._missing_barriers(lease):
@@ -101,6 +103,8 @@ class Hold:
         lease = self._begin()
         self._canceller = Canceller(lease)
         try:
+            if lease.arguments.wait:
+                await end_reads_async(self._barriers)
             lease.start()
             await awaitable(lease.granted)
             grant = self._take_grant(lease)
@@ -192,15 +196,6 @@ def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
     return loss
 
 
-def _note_commits(lease: Lease, error: BaseException | None) -> None:
-    """Records in a `GrantLost` how many transactions the block has committed.
-
-    The count tells the caller which work it need not repeat.
-    """
-    if lease.commits and isinstance(error, GrantLost):
-        error.detail["committed"] = error.committed + lease.commits
-
-
 def _attempt_to_ask(lease: Lease) -> Attempt | None:
     """If the grant was lost, returns its attempt. Otherwise returns None.
 
@@ -228,10 +223,10 @@ def _raise_explained_loss(
     try:
         _raise_loss(lease, loss, error)
     except GrantLost as lost:
-        _note_commits(lease, lost)
+        lease.commits.report_in(lost)
         _raise_replacement(lease, lost)
         raise
-    _note_commits(lease, error)
+    lease.commits.report_in(error)
     _raise_replacement(lease, error)
 
 

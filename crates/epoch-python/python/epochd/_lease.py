@@ -18,6 +18,7 @@ from ._attempt import Attempt
 from ._calls import awaitable, calls, can_wait
 from ._calls import log as log
 from ._cluster import Cluster
+from ._commits import Commits
 from ._errors import (
     AttemptReplaced,
     CallInDoubt,
@@ -72,8 +73,7 @@ class Lease:
         self.guesses = attempt.guesses("tool", arguments.scope) if attempt else Guesses(None)
         #: HTTP requests get a generated intent id only if the grant has a task.
         self.request_guesses = attempt.guesses("post", arguments.scope) if attempt else None
-        #: How many blocks of `Grant.transaction` have committed.
-        self.commits = 0
+        self.commits = Commits()
         #: The error to raise if the job's attempt has ended while this block still runs.
         self.outlived: GrantLost | None = None
         self.granted = Reply()
