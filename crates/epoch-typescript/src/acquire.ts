@@ -1,13 +1,14 @@
-// Acquires a grant: the steps from the call of `grant()` until the caller gets the grant.
+// Acquires or resumes a grant: the steps from the call of `grant()` or `resume()` until the caller gets the grant.
 
 import { pause } from './clock.js';
 import { findGrant } from './current.js';
-import { AttemptReplaced, EpochError, GrantLost, ScopeHeld, Unavailable, UsageError } from './errors.js';
+import { AttemptReplaced, EpochError, GIVEN_UP, GrantLost, ScopeHeld, Unavailable, UsageError } from './errors.js';
 import type { Hold } from './hold.js';
 import { holdsOf } from './holds.js';
 import { type BarrierTarget, RAISE_BARRIER } from './lease.js';
 import type { GrantOptions } from './options.js';
 import { advance, type Database } from './postgres/index.js';
+import { onAbort } from './signals.js';
 
 /**
  * How long `acquire` waits for a scope to be released. It waits when an earlier block in this process is still
@@ -43,35 +44,11 @@ export async function acquire(hold: Hold, { signal, barriers = [] }: GrantOption
   }
 }
 
-const listening = new WeakMap<AbortSignal, { actions: Set<() => void>; listener: () => void }>();
-
-/**
- * Calls `action` when `signal` aborts. All waits on a signal share one listener, because Node.js warns of a
- * leak when a signal gets more than ten.
- */
-function onAbort(signal: AbortSignal, action: () => void): () => void {
-  const known = listening.get(signal);
-  const actions = known?.actions ?? new Set<() => void>();
-  const listener = known?.listener ?? (() => actions.forEach((each) => each()));
-  listening.set(signal, { actions, listener });
-  actions.add(action);
-  signal.addEventListener('abort', listener);
-  return () => {
-    actions.delete(action);
-    if (actions.size === 0) signal.removeEventListener('abort', listener);
-  };
-}
-
 async function take(hold: Hold, barriers: readonly object[]): Promise<void> {
-  for (const earlier of holdsOf(hold.scope).filter(({ epoch }) => epoch > 0)) {
-    if (earlier.state === 'kept') await pause(COMMIT_NOTICE_MS, { event: earlier.closed });
-    if (earlier.state === 'closing') await pause(RELEASE_MS, { event: earlier.closed });
-  }
-  const unseen = holdsOf(hold.scope).filter(({ state, session }) => state === 'closing' && session.mayHoldUnseen);
-  if (unseen.length > 0) await pause(RELEASE_MS, { event: Promise.all(unseen.map(({ closed }) => closed)) });
+  if (!hold.isResumed) await untilEarlierBlocksEnd(hold);
   try {
     await hold.beforeOpen();
-    await hold.session.acquire();
+    await hold.begin();
   } catch (error) {
     throw explained(hold, await hold.explain(error));
   }
@@ -80,6 +57,15 @@ async function take(hold: Hold, barriers: readonly object[]): Promise<void> {
   } catch (error) {
     throw await hold.explain(error);
   }
+}
+
+async function untilEarlierBlocksEnd(hold: Hold): Promise<void> {
+  for (const earlier of holdsOf(hold.scope).filter(({ epoch }) => epoch > 0)) {
+    if (earlier.state === 'kept') await pause(COMMIT_NOTICE_MS, { event: earlier.closed });
+    if (earlier.state === 'closing') await pause(RELEASE_MS, { event: earlier.closed });
+  }
+  const unseen = holdsOf(hold.scope).filter(({ state, session }) => state === 'closing' && session.mayHoldUnseen);
+  if (unseen.length > 0) await pause(RELEASE_MS, { event: Promise.all(unseen.map(({ closed }) => closed)) });
 }
 
 async function raiseBarriers(hold: Hold, barriers: readonly object[]): Promise<void> {
@@ -93,8 +79,11 @@ async function raiseBarriers(hold: Hold, barriers: readonly object[]): Promise<v
 
 /** Rewords an acquire's error. The cluster's messages name sessions and request ids, which callers never see. */
 function explained(hold: Hold, error: unknown): unknown {
-  if (hold.state !== 'open') return new UsageError('the client was closed during the wait');
-  if (!(error instanceof EpochError) || error instanceof AttemptReplaced) return error;
+  if (error instanceof AttemptReplaced || (error instanceof EpochError && error.reason === GIVEN_UP)) return error;
+  if (hold.state !== 'open' && !hold.abandonment) return new UsageError('the client was closed during the wait');
+  if (!(error instanceof EpochError)) return error;
+  // The cluster has refused the handle, so no retry can succeed. Any later loss may be only this process's.
+  if (hold.isResumed && hold.session.certificate === '') return error;
   const scope = JSON.stringify(hold.scope);
   const detail = { reason: error.reason, scope: hold.scope };
   if (error instanceof GrantLost || error.reason === 'SESSION_EXPIRED') {

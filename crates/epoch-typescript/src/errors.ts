@@ -6,6 +6,9 @@
 /** The fields of a refusal, as the cluster or a guard named them, such as `scope` and `fence_epoch`. */
 export type Detail = Readonly<Record<string, unknown>>;
 
+/** The reason of a `GrantLost` whose cause is that the job system has given up the attempt. */
+export const GIVEN_UP = 'ATTEMPT_GIVEN_UP';
+
 const KINDS = Symbol.for('epochd.error.kinds');
 
 /** The base class of the package's errors. Each message says what happened and what to do next. */

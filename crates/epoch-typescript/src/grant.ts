@@ -2,6 +2,7 @@
 
 import { runBlock } from './attempts/ambient.js';
 import { taskIntent } from './attempts/task.js';
+import { bytes } from './bytes.js';
 import { register, runUnder } from './current.js';
 import { endingOf } from './ending.js';
 import { CallInDoubt, GrantLost, UsageError } from './errors.js';
@@ -10,9 +11,12 @@ import * as postgres from './postgres/index.js';
 import type { Admission, Database, Transaction, TransactionOf, TransactionOptions } from './postgres/index.js';
 import { changeRecord, readRecord } from './records.js';
 import type { PutRecordOptions, RecordChange, RecordOptions, ScopeRecord } from './records.js';
-import { bytes } from './values.js';
+import { text } from './values.js';
 
 type Work<D extends Database, T> = (tx: TransactionOf<D>, admission: Admission) => T | Promise<T>;
+
+const CHALLENGE = /^epochd-challenge:[\w-]{1,64}$/;
+const AT_THE_END = 'at the end of its block, or by release()';
 
 /** A scope that this worker holds. The types `Database` and `Transaction` list what the database methods accept. */
 export class Grant {
@@ -27,7 +31,7 @@ export class Grant {
   readonly task: string | undefined;
   readonly attempt: number | undefined;
   readonly #hold: Hold;
-  /** Set by `release`. It records whether the grant had already been lost at that moment. */
+  /** Set when the block ends. It records whether the grant had already been lost at that moment. */
   #released: { loss: GrantLost | undefined } | undefined;
 
   /** @internal */
@@ -40,6 +44,17 @@ export class Grant {
     this.attempt = hold.attempt?.attempt;
     this.#hold = hold;
     register(this, hold);
+  }
+
+  /** @internal Runs `work` as the hold's block. */
+  static async within<T>(hold: Hold, work: (grant: Grant) => T | PromiseLike<T>): Promise<T> {
+    const grant = new Grant(hold);
+    hold.keepProcessRunning();
+    try {
+      return await grant.run(work);
+    } finally {
+      await grant.#end();
+    }
   }
 
   /** The signed proof of this grant. It is renewed in the background, so read this property for each use. */
@@ -69,6 +84,21 @@ export class Grant {
   check(): void {
     const loss = this.#hold.loss();
     if (loss) this.#throw(loss);
+  }
+
+  /**
+   * Gets a fresh certificate, which also becomes `certificate`. Throws `GrantLost` if the grant has ended.
+   *
+   * After its database has restarted, a service that you forward the certificate to refuses it as `NOT_READY`. Pass
+   * the `challenge` from the refusal's detail, and send the result instead. That result does not replace `certificate`.
+   */
+  async certify(challenge?: string): Promise<string> {
+    // The challenge becomes an audience, so a service must not be able to name another service's audience.
+    if (challenge !== undefined && !CHALLENGE.test(text('challenge', challenge))) {
+      throw new UsageError("this is not a guard's challenge; pass `challenge` from the detail of the NOT_READY error");
+    }
+    this.check();
+    return this.#watch(challenge === undefined ? this.#hold.certify() : this.#hold.answer(challenge));
   }
 
   /** Reports progress. A grant with a `stallLimit` is renewed only while this is called. */
@@ -155,23 +185,42 @@ export class Grant {
   }
 
   /**
-   * Releases the scope, or, if admitted transactions are still open, schedules the release for when they have
-   * ended. It never throws.
+   * Ends this step's use of the grant without releasing the scope, and returns a handle for `client.resume` and
+   * `client.release`. Nothing renews the grant until a step resumes it, so the TTL is the longest pause between steps.
+   *
+   * This object is finished afterwards, and its block ends without an error. Throws `UsageError` if the grant has a
+   * `stallLimit` or a `proof`.
+   *
+   * In a cluster without permissions, anyone who reads the handle can use the grant.
    */
-  release(): Promise<void> {
-    this.#released ??= { loss: this.#hold.loss() };
-    return this.#hold.end('at the end of its block, or by release()');
+  detach(): Promise<string> {
+    const loss = this.#hold.loss();
+    const handle = this.#hold.detach();
+    if (this.#hold.isDetached) this.#released ??= { loss };
+    return this.#watch(handle);
   }
 
   /**
-   * Releases the scope. If the grant was lost and no method has thrown that loss yet, throws it. If the block
-   * throws too, JavaScript wraps both errors in a `SuppressedError`, which passes `instanceof GrantLost`.
+   * Releases the scope, or, if admitted transactions are still open, schedules the release for when they have
+   * ended. It never throws.
+   *
+   * It releases a resumed grant too, unless this step has lost it. After `detach`, it does nothing.
+   */
+  release(): Promise<void> {
+    this.#released ??= { loss: this.#hold.loss() };
+    return this.#hold.release(AT_THE_END);
+  }
+
+  /**
+   * Releases the scope, unless the grant is resumed or detached. If the grant was lost and no method has thrown
+   * that loss yet, throws it. If the block throws too, JavaScript wraps both errors in a `SuppressedError`, which
+   * passes `instanceof GrantLost`.
    */
   get [Symbol.asyncDispose](): () => Promise<void> {
     // `await using` reads this property where the block begins.
     if (#hold in this) this.#hold.keepProcessRunning();
     return async () => {
-      await this.release();
+      await this.#end();
       const ending = this.#ending();
       if (ending && !this.#hold.hasThrown) this.#throw(await this.#hold.explain(ending));
     };
@@ -180,6 +229,11 @@ export class Grant {
   /** @internal Hides the certificate, which `console.log` would show if it were configured to call getters. */
   [Symbol.for('nodejs.util.inspect.custom')](): string {
     return `Grant { scope: ${JSON.stringify(this.scope)}, epoch: ${this.epoch}, holder: ${JSON.stringify(this.holder)} }`;
+  }
+
+  #end(): Promise<void> {
+    this.#released ??= { loss: this.#hold.loss() };
+    return this.#hold.end(AT_THE_END);
   }
 
   #ending(): Error | undefined {

@@ -1,15 +1,20 @@
 // A `Hold` ties one grant's block to its session. The session outlasts the block while an admitted
 // transaction is open.
+//
+// All steps of a resumed grant share its epoch, so the fence cannot tell a step's attempts apart. A resumed hold
+// with an attempt therefore has a second session, without a grant, which a higher attempt ends.
 
 import type { Delivery } from './attempts/delivery.js';
 import type { TaskAttempt } from './attempts/task.js';
 import { after } from './clock.js';
 import type { Cluster } from './cluster.js';
-import { type CallInDoubt, GrantLost } from './errors.js';
+import { type CallInDoubt, GrantLost, UsageError } from './errors.js';
+import { formatHandle, type Handle } from './handle.js';
 import { addHold, removeHold } from './holds.js';
 import type { Lease } from './lease.js';
 import { Session } from './session.js';
 import type { GrantRequest } from './settings.js';
+import { onAbort, polling } from './signals.js';
 import { warn } from './warn.js';
 
 /**
@@ -26,7 +31,8 @@ export class Hold implements Lease {
   readonly signal: AbortSignal;
   callInDoubt: CallInDoubt | undefined;
   isUnaware = false;
-  abandonment: GrantLost | undefined;
+  isDetached = false;
+  readonly dismissal: AbortSignal | undefined;
   /**
    * Whether a method has already thrown the loss. If disposal threw it again, the user would get a `SuppressedError`.
    */
@@ -37,25 +43,50 @@ export class Hold implements Lease {
   readonly #session: Session;
   readonly #delivery: Delivery | undefined;
   readonly #lost = new AbortController();
+  /** The handle, if the grant is resumed. */
+  readonly #handle: Handle | undefined;
+  readonly #dismissed: AbortController | undefined;
+  #stepSession: Session | undefined;
+  #stopListening: (() => void) | undefined;
+  #abandonment: GrantLost | undefined;
   #refusal: GrantLost | undefined;
   #release: GrantLost | undefined;
   #transactions = 0;
   #markClosed: (() => void) | undefined;
   #cancelTimer: (() => void) | undefined;
 
-  constructor(cluster: Cluster, request: GrantRequest, delivery: Delivery | undefined) {
+  constructor(cluster: Cluster, request: GrantRequest, delivery: Delivery | undefined, handle?: Handle) {
     this.scope = request.scope;
     this.guardSchema = cluster.settings.guardSchema;
     this.#delivery = delivery;
     const attempt = delivery?.attemptFor?.(request.scope) ?? delivery?.attempt;
+    this.#handle = handle;
     this.#session = new Session(cluster, { ...request, attempt }, () => this.#review());
     this.signal = polling(this.#lost.signal, () => this.loss());
     this.closed = new Promise((resolve) => (this.#markClosed = resolve));
+    const givenUp = delivery?.deadline?.signal;
+    if (givenUp ?? (delivery && handle)) this.#dismissed = new AbortController();
+    this.dismissal = this.#dismissed?.signal;
+    this.#stopListening = givenUp && onAbort(givenUp, () => this.#dismiss(givenUp.reason as GrantLost));
     addHold(this);
   }
 
   get session(): Session {
     return this.#session;
+  }
+
+  get sessions(): Session[] {
+    return this.#stepSession ? [this.#session, this.#stepSession] : [this.#session];
+  }
+
+  get isResumed(): boolean {
+    return this.#handle !== undefined;
+  }
+
+  get abandonment(): GrantLost | undefined {
+    // These reads check the clock, and call `#dismiss` if the time is over.
+    if (!this.#delivery?.deadline?.signal.aborted) this.#stepSession?.loss();
+    return this.#abandonment;
   }
 
   get holder(): string {
@@ -76,7 +107,27 @@ export class Hold implements Lease {
 
   /** Whether a write may still be in flight if the process exits now. The session is then left to expire. */
   get needsExpiry(): boolean {
-    return this.#transactions > 0 || this.#session.request.lockDelayMs > 0;
+    return !this.#session.isKept && (this.#transactions > 0 || this.#session.request.lockDelayMs > 0);
+  }
+
+  /** Acquires or resumes the grant. */
+  async begin(): Promise<void> {
+    if (!this.#handle) return this.#session.acquire();
+    await this.#session.resume(this.#handle);
+    const { cluster, request, ttlMs } = this.#session;
+    if (this.#delivery && !this.loss()) {
+      this.#stepSession = new Session(cluster, { ...request, ttlMs }, () => this.#loseStep());
+      await this.#stepSession.openEmpty();
+    }
+    this.signal.throwIfAborted();
+  }
+
+  stepTimeLeftMs(): number | undefined {
+    return this.#handle && this.#delivery?.deadline?.leftMs();
+  }
+
+  async confirmStep(): Promise<void> {
+    if (this.#handle && this.#delivery) await this.#delivery.confirm(this.#session.cluster);
   }
 
   certificate(): string {
@@ -134,7 +185,7 @@ export class Hold implements Lease {
    */
   abandon(): void {
     const message = `the grant of ${JSON.stringify(this.scope)} has outlived its attempt; await its work in the job`;
-    this.abandonment = this.realLoss() ?? new GrantLost(message, { scope: this.scope, epoch: this.epoch });
+    this.#abandonment = this.realLoss() ?? new GrantLost(message, { scope: this.scope, epoch: this.epoch });
     this.#review();
   }
 
@@ -163,16 +214,75 @@ export class Hold implements Lease {
     this.#cancelTimer = after(DAY_MS, () => this.keepProcessRunning());
   }
 
+  /** Ends the block without releasing the scope, and returns the handle with which a later step resumes the grant. */
+  async detach(): Promise<string> {
+    const { request } = this.#session;
+    if (request.stallLimitMs !== undefined) {
+      throw new UsageError(
+        'a grant with a stallLimit cannot be detached, because nothing reports progress between its steps; ' +
+          "omit stallLimit, and limit each step's time in your engine",
+      );
+    }
+    if (request.proof) {
+      throw new UsageError('a grant with a proof cannot be detached, as its key stays in this process; omit proof');
+    }
+    const ending = this.loss() ?? this.callInDoubt;
+    if (ending) throw ending;
+    this.#session.isKept = true;
+    this.isDetached = true;
+    await this.#end('was detached; resume its handle');
+    return formatHandle(this.#session.handle);
+  }
+
+  /**
+   * Ends the block as `end` does, but also releases a resumed grant. A step that has lost the grant does not release
+   * it, because the step's retry or a later epoch may be using the session.
+   */
+  async release(when: string): Promise<void> {
+    if (!this.#session.isKept || this.isDetached || this.realLoss()) return this.end(when);
+    this.#session.isKept = false;
+    const earlierEnd = this.state === 'closing' ? this.#release : undefined;
+    await this.end(when);
+    if (earlierEnd) await this.#session.end(earlierEnd);
+  }
+
   /** Ends the block. Resolves when the scope is released, or at once if an open transaction keeps the scope held. */
-  async end(when: string): Promise<void> {
+  end(when: string): Promise<void> {
+    const isKept = this.#session.isKept;
+    return this.#end(isKept ? `was left ${when}; resume its handle again` : `was released ${when}; take a new grant`);
+  }
+
+  async #end(how: string): Promise<void> {
     const scope = JSON.stringify(this.scope);
     this.#delivery?.holds.delete(this);
     if (!this.#release) {
       const detail = { scope: this.scope, epoch: this.epoch };
-      this.#release = new GrantLost(`the grant of ${scope} was released ${when}; take a new grant`, detail);
+      this.#release = new GrantLost(`the grant of ${scope} ${how}`, detail);
       this.#review();
     }
     if (this.state === 'closing') await this.closed;
+  }
+
+  #loseStep(): void {
+    const message =
+      `this step has lost the grant of ${JSON.stringify(this.scope)} at epoch ${this.epoch}: a higher attempt has ` +
+      "begun, or the step's keepalives went unanswered for the TTL; stop, and leave the step to its retry";
+    this.#dismiss(new GrantLost(message, { reason: 'SESSION_EXPIRED' }));
+  }
+
+  /** Ends the grant because the attempt is over, without waiting for the block, which may hang. */
+  #dismiss({ message, detail }: GrantLost): void {
+    if (this.#dismissed?.signal.aborted || this.state === 'closing') return;
+    const loss = new GrantLost(message, { ...detail, scope: this.scope, epoch: this.epoch });
+    this.#abandonment = loss;
+    this.#lost.abort(this.loss());
+    this.#dismissed?.abort(loss);
+    // A lock delay protects a resource that cannot refuse the block's late write, and only an expiry starts it. A
+    // given-up step sends no last keepalive either.
+    const mustExpire = this.epoch > 0 && this.#session.request.lockDelayMs > 0;
+    if (mustExpire || this.#session.isKept) this.#session.stop(loss);
+    this.#review();
+    if (!mustExpire) this.#close(loss);
   }
 
   #review(): void {
@@ -190,8 +300,15 @@ export class Hold implements Lease {
       return;
     }
     if (this.state === 'kept' && this.#transactions > 0) warn(`before its transaction ended, ${loss.message}`);
+    this.#close(loss);
+  }
+
+  #close(cause: GrantLost): void {
+    if (this.state === 'closing') return;
     this.state = 'closing';
-    void this.#session.close(loss).then(() => {
+    this.#stopListening?.();
+    this.#stopListening = undefined;
+    void Promise.all(this.sessions.map((session) => session.end(cause))).then(() => {
       removeHold(this);
       this.#markClosed?.();
       // Drop these references. Promises and timers retain their async context, and with it the previous job's grant.
@@ -200,19 +317,4 @@ export class Hold implements Lease {
       this.#cancelTimer = undefined;
     });
   }
-}
-
-/**
- * Makes every read of `signal` call `poll` first. Code then sees a loss even if it has not yielded to the event
- * loop since the loss.
- */
-function polling(signal: AbortSignal, poll: () => unknown): AbortSignal {
-  for (const name of ['aborted', 'reason', 'throwIfAborted']) {
-    const get = (): unknown => {
-      poll();
-      return Reflect.get(Object.getPrototypeOf(signal) as object, name, signal);
-    };
-    Object.defineProperty(signal, name, { get, configurable: true });
-  }
-  return signal;
 }

@@ -3,7 +3,7 @@
 import process from 'node:process';
 import { nowMs } from './clock.js';
 import type { Hold } from './hold.js';
-import { closeAtExit } from './keepalive/index.js';
+import { partAtExit } from './keepalive/index.js';
 import { testHooks } from './test-hooks.js';
 
 const byScope = new Map<string, Set<Hold>>();
@@ -30,8 +30,9 @@ function releaseForgotten(): void {
 
 function releaseAtExit(): void {
   const holds = allHolds().filter((hold) => !hold.needsExpiry);
-  const sessions = holds.map((hold) => hold.session).filter((each) => each.isOpen && each.cluster.settings.wantsThread);
-  closeAtExit(sessions.filter((each) => !each.wasLost).map((each) => each.address));
+  const sessions = holds.flatMap((hold) => hold.sessions);
+  const live = sessions.filter((each) => each.isOpen && each.cluster.settings.wantsThread && !each.wasLost);
+  partAtExit(live.map((each) => ({ ...each.address, isKept: each.isKept })));
   // Mark the grants as lost, so that a later exit handler does not believe that it still holds them.
   for (const hold of holds) hold.session.cell.lose('expired', nowMs());
 }

@@ -27,6 +27,11 @@ export interface Lease {
   isUnaware: boolean;
   /** Set if the grant has outlived its attempt. Even an admitted transaction must not commit after that. */
   readonly abandonment?: GrantLost | undefined;
+  /**
+   * Aborts with the `abandonment` when the job system gives up the attempt, or a step's higher attempt begins. Open
+   * transactions then roll back at once.
+   */
+  readonly dismissal?: AbortSignal | undefined;
 
   /** Returns the newest certificate, even after a loss. */
   certificate(): string;
@@ -46,6 +51,10 @@ export interface Lease {
   /** Marks the grant as lost, with a guard's refusal as the cause. */
   lose(cause: GrantLost): void;
   progress(): void;
+  /** If the grant is resumed by an attempt with a deadline, returns the time until that deadline. */
+  stepTimeLeftMs?(): number | undefined;
+  /** If the grant is resumed by an attempt, throws unless the cluster confirms that no higher attempt has begun. */
+  confirmStep?(): Promise<void>;
   /**
    * Tells the grant's attempt that a guard replayed a write, or that the write may have taken effect. A lease from
    * an older copy of the package lacks the method.

@@ -46,11 +46,13 @@ export class Opening {
     private readonly cluster: Cluster,
     private readonly request: GrantRequest,
     holder: { holder: string; holder_key: string | undefined },
+    isEmpty: boolean,
   ) {
     const { ttlMs, stallLimitMs, attempt } = request;
     const acquire = { ...acquireFields(request, FIRST_REQUEST_ID), first_sent_ms: wallMs() };
     const terms = { ttl: `${ttlMs}ms`, open_id: randomUUID(), stall_limit: stallLimitMs && `${stallLimitMs}ms` };
-    this.#body = { ...holder, ...terms, ...attempt, acquire: cluster.plainOpens.isActive ? undefined : acquire };
+    const isPlain = isEmpty || cluster.plainOpens.isActive;
+    this.#body = { ...holder, ...terms, ...attempt, acquire: isPlain ? undefined : acquire };
   }
 
   /** Whether the cluster may have made a grant in a session whose id this client has not received. */

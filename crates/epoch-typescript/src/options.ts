@@ -1,4 +1,4 @@
-// The options of `connect` and `grant`.
+// The options of `connect`, `grant` and `resume`.
 
 import type { Duration } from './values.js';
 
@@ -88,3 +88,9 @@ export interface GrantOptions {
   /** Databases and gateways in which to raise a barrier. The grant is returned once every barrier is committed. */
   barriers?: readonly object[] | undefined;
 }
+
+/**
+ * The options of `resume`. `task` and `attempt` name the step that resumes the grant, and `signal` cancels the call.
+ * All other terms are those that the grant was acquired with.
+ */
+export type ResumeOptions = Pick<GrantOptions, 'signal' | 'task' | 'attempt' | 'barriers'>;

@@ -2,12 +2,16 @@
 //
 // Because each grant has its own session, two blocks of one process queue for a scope just as two processes
 // do. Closing the session cancels a wait or releases a grant, at whatever point the caller was interrupted.
+//
+// A resumed grant has the session of the step that acquired it, so several processes may renew one session.
 
 import { setMaxListeners } from 'node:events';
-import type { Certified } from './certificates.js';
+import { type Certified, jwtPart } from './certificates.js';
 import { nowMs } from './clock.js';
 import type { Cluster } from './cluster.js';
+import { goneOr } from './detached.js';
 import { EpochError, GrantLost } from './errors.js';
+import type { Handle } from './handle.js';
 import { HolderKey } from './holder-key.js';
 import { LeaseCell, type Loss } from './keepalive/cell.js';
 import { Keepalives, startThread } from './keepalive/index.js';
@@ -15,8 +19,10 @@ import type { Address } from './keepalive/keeper.js';
 import type { Held } from './keepalive/renewal.js';
 import { acquireFields, FIRST_REQUEST_ID, type Granted, type Opened, Opening, withoutAttempts } from './opening.js';
 import type { GrantRequest } from './settings.js';
+import type { Limits } from './transport/call.js';
 import type { Answer } from './transport/try.js';
 import type { Call } from './transport/pool.js';
+import { durationMs } from './values.js';
 import { warn } from './warn.js';
 
 const CAUSES: Record<Loss, string> = {
@@ -36,6 +42,10 @@ const OPENS_MAX = 3;
  * waiting time is left.
  */
 const REQUEUE_MS_MIN = 1000;
+/** How long a step's end waits for its last keepalive. The time outlasts a leader election. */
+const LAST_KEEPALIVE_MS = 3000;
+
+let lastKey = 0;
 
 export class Session implements Certified {
   holder = '';
@@ -43,11 +53,16 @@ export class Session implements Certified {
   incarnation = '';
   certificate = '';
   certifiedMs = 0;
+  ttlMs: number;
+  /** Set if a later step needs the session, so that `end` leaves it open. */
+  isKept = false;
   readonly key: HolderKey | undefined;
   readonly cell = new LeaseCell();
   /** Ends the session's calls when it is lost or closed. */
   readonly #over = new AbortController();
+  readonly #renewalKey = ++lastKey;
   #id = '';
+  #isEmpty = false;
   #opening: Opening | undefined;
   #opened: Promise<string> | undefined;
   /** The grant that came with the last answer to the open. */
@@ -60,6 +75,7 @@ export class Session implements Certified {
     readonly request: GrantRequest,
     private readonly onLoss: () => void,
   ) {
+    this.ttlMs = request.ttlMs;
     this.key = request.proof ? new HolderKey() : undefined;
     setMaxListeners(0, this.#over.signal);
   }
@@ -84,28 +100,57 @@ export class Session implements Certified {
     return this.#loss !== undefined;
   }
 
-  get address(): Address {
+  get handle(): Handle {
+    const { scope, audience, signatures } = this.request;
+    return { sessionId: this.#id, scope, epoch: this.epoch, audience, signatures };
+  }
+
+  get address(): Address & { key: number } {
     const { id: client, pool } = this.cluster;
-    return { id: this.#id, client, route: pool.route, preferred: pool.preferred };
+    return { id: this.#id, key: this.#renewalKey, client, route: pool.route, preferred: pool.preferred };
   }
 
   async acquire(): Promise<void> {
     const { signal } = this.#over;
-    if (this.cluster.settings.wantsThread) await startThread();
-    signal.throwIfAborted();
-    this.#opened = this.cluster.holder.use((holder) => this.#open(holder));
-    this.holder = await this.#opened;
-    signal.throwIfAborted();
-    this.#keepAlive(this.#firstGrant && this.#accept(this.#firstGrant));
+    await this.#start();
     if (!this.#firstGrant) {
       const answer = await this.#queue(FIRST_REQUEST_ID, this.request.waitMs);
       signal.throwIfAborted();
       const held = this.#accept(answer);
-      this.#keepalives?.order({ kind: 'hold', id: this.#id, held });
+      this.#keepalives?.order({ kind: 'hold', key: this.#renewalKey, held });
     }
     this.cluster.certificates.add(this);
     const loss = this.loss();
     if (loss) throw loss;
+  }
+
+  /** Opens the session without a grant. Such a session only stands for its attempt. */
+  openEmpty(): Promise<void> {
+    this.#isEmpty = true;
+    return this.#start();
+  }
+
+  /** Begins to renew a detached grant, and gets a certificate for it. It never opens a session or acquires. */
+  async resume(handle: Handle): Promise<void> {
+    const { signal } = this.#over;
+    this.isKept = true;
+    if (this.cluster.settings.wantsThread) await startThread();
+    this.#id = handle.sessionId;
+    this.epoch = handle.epoch;
+    try {
+      const { body, sentMs } = await this.#sendKeepalive({ signal });
+      this.ttlMs = durationMs('ttl', body.ttl);
+      this.cell.renew(sentMs, this.ttlMs);
+      await this.certify();
+    } catch (error) {
+      throw goneOr(handle, error);
+    }
+    signal.throwIfAborted();
+    const { sub, fence } = jwtPart(this.certificate, 1) as { sub: string; fence: { incarnation: string } };
+    this.holder = sub;
+    this.incarnation = fence.incarnation;
+    this.#keepAlive({ scope: handle.scope, epoch: handle.epoch });
+    this.cluster.certificates.add(this);
   }
 
   /**
@@ -144,22 +189,48 @@ export class Session implements Certified {
     return (await this.callAsHolder<Certified>({ method: 'POST', path: '/v1/certify', body })).certificate;
   }
 
-  /** Closes the session, and fails its calls in flight with `cause`. Retries stop when the session would expire. */
-  async close(cause: GrantLost): Promise<void> {
+  /** Stops renewing the session, and fails its calls in flight with `cause`. */
+  stop(cause: GrantLost): void {
+    this.#keepalives?.stop();
+    this.#keepalives = undefined;
+    this.cluster.certificates.delete(this);
+    this.#over.abort(cause);
+  }
+
+  /** Stops the session, and closes it unless it is kept. It never rejects. */
+  end(cause: GrantLost): Promise<void> {
+    return this.isKept ? this.#leave(cause) : this.#close(cause);
+  }
+
+  /** Sends a last keepalive, so that the whole TTL is left for the pause until the next step. */
+  async #leave(cause: GrantLost): Promise<void> {
+    const wasHeld = !this.loss() && this.#keepalives !== undefined;
+    this.stop(cause);
+    if (wasHeld) await this.#sendKeepalive({ deadlineMs: LAST_KEEPALIVE_MS }).catch(() => undefined);
+  }
+
+  #sendKeepalive(limits: Partial<Limits>): Promise<Answer<{ ttl: string }>> {
+    return this.cluster.call({ method: 'POST', path: `${this.path}/keepalive` }, limits);
+  }
+
+  /** Closes the session. Retries stop when the session would expire. */
+  async #close(cause: GrantLost): Promise<void> {
     const wasHeld = !this.loss() && this.epoch > 0;
-    this.#stop(cause);
+    this.stop(cause);
     this.#opening?.giveUp();
     try {
       // Wait for the open, because only its answer has the session's id.
       await this.#opened?.catch(() => undefined);
       if (this.#opening?.isInDoubt) {
-        await this.#sendOpen(this.#opening, this.request.ttlMs).catch((error: unknown) => {
+        await this.#sendOpen(this.#opening, this.ttlMs).catch((error: unknown) => {
           // If an earlier answer gave a session id, still close that session, because it may hold the scope.
           if (!this.#id) throw error;
         });
       }
       // Unless the grant is lost, retry for a whole TTL: an unanswered call may just have renewed the session.
-      const deadlineMs = this.wasLost ? this.cell.endMs - nowMs() : this.request.ttlMs;
+      const leftMs = this.wasLost ? this.cell.endMs - nowMs() : this.ttlMs;
+      // A session without a grant blocks nobody, so it must not delay its step's end.
+      const deadlineMs = this.#isEmpty ? Math.min(leftMs, LAST_KEEPALIVE_MS) : leftMs;
       if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, { deadlineMs });
     } catch (error) {
       const scope = JSON.stringify(this.request.scope);
@@ -169,10 +240,21 @@ export class Session implements Certified {
     this.#opened = undefined;
   }
 
+  async #start(): Promise<void> {
+    const { signal } = this.#over;
+    if (this.cluster.settings.wantsThread) await startThread();
+    signal.throwIfAborted();
+    this.#opened = this.cluster.holder.use((holder) => this.#open(holder));
+    this.holder = await this.#opened;
+    signal.throwIfAborted();
+    this.#keepAlive(this.#firstGrant && this.#accept(this.#firstGrant));
+  }
+
   async #open(holder: string): Promise<void> {
     const { ttlMs, attempt } = this.request;
     this.#over.signal.throwIfAborted();
-    const opening = new Opening(this.cluster, this.request, { holder, holder_key: this.key?.thumbprint });
+    const identity = { holder, holder_key: this.key?.thumbprint };
+    const opening = new Opening(this.cluster, this.request, identity, this.#isEmpty);
     this.#opening = opening;
     for (let count = 0; count < OPENS_MAX && this.cell.endMs - nowMs() < ttlMs / 2; count++) {
       const body = await this.#sendOpen(opening);
@@ -185,7 +267,7 @@ export class Session implements Certified {
     const { body, sentMs } = await opening.send(deadlineMs);
     this.#id = body.session_id;
     this.#firstGrant = body.grant ? { body: body.grant, sentMs } : undefined;
-    this.cell.renew(sentMs, this.request.ttlMs);
+    this.cell.renew(sentMs, this.ttlMs);
     return body;
   }
 
@@ -217,9 +299,9 @@ export class Session implements Certified {
   #keepAlive(held: Held | undefined): void {
     const { settings } = this.cluster;
     const { request } = this;
-    const terms = { ttlMs: request.ttlMs, cell: this.cell.buffer, held };
+    const terms = { ttlMs: this.ttlMs, cell: this.cell.buffer, held, isEmpty: this.#isEmpty };
     const waitEndMs = nowMs() + request.waitMs + settings.deadlineMs;
-    this.#keepalives = new Keepalives(this.#id, settings.wantsThread, settings.fetch, () => this.loss());
+    this.#keepalives = new Keepalives(this.#renewalKey, settings.wantsThread, settings.fetch, () => this.loss());
     this.#keepalives.order({ kind: 'track', ...this.address, waitEndMs, ...terms });
   }
 
@@ -235,14 +317,7 @@ export class Session implements Certified {
         'stop, and save unwritten work outside the scope',
       { reason: loss === 'superseded' ? 'EPOCH_SUPERSEDED' : 'SESSION_EXPIRED', scope, epoch: this.epoch, cause },
     );
-    this.#stop(this.#loss);
+    this.stop(this.#loss);
     this.onLoss();
-  }
-
-  #stop(cause: GrantLost): void {
-    this.#keepalives?.stop();
-    this.#keepalives = undefined;
-    this.cluster.certificates.delete(this);
-    this.#over.abort(cause);
   }
 }

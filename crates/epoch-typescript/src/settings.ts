@@ -6,21 +6,21 @@ import process from 'node:process';
 import { createSecureContext } from 'node:tls';
 import { optionalAttempt } from './attempts/task.js';
 import { UsageError } from './errors.js';
-import type { ConnectOptions, GrantOptions } from './options.js';
+import type { Handle } from './handle.js';
+import type { ConnectOptions, GrantOptions, ResumeOptions } from './options.js';
 import { type Credential, isPem, isToken, readCredential } from './transport/files.js';
 import { mayCarryToken, parseOrigin, type Route } from './transport/route.js';
-import { checkHolder, checkOptions, checkScope, durationMs, text, texts, whole } from './values.js';
+import { checkHolder, checkOptions, checkScope, durationMs, lockDelayMs } from './values.js';
+import { SIGNATURES_MAX, text, texts, whole } from './values.js';
 
 const ENDPOINTS_DEFAULT = '127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602';
 const CONNECT_OPTIONS =
   'endpoints holder ttl task attempt deadline token tokenFile ca cert key guardSchema fetch keepalive';
 const GRANT_OPTIONS = 'wait signal ttl task attempt stallLimit lockDelay metadata audience signatures proof barriers';
+const RESUME_OPTIONS = 'signal task attempt barriers';
 const FILE_VARIABLES = { tokenFile: 'TOKEN_FILE', ca: 'CA', cert: 'CERT', key: 'KEY' };
-/** The most signatures that a certificate can have, since a cluster has at most this many voters. */
-const SIGNATURES_MAX = 9;
-/** A shorter deadline or lock delay is refused, because the user most likely meant the number as seconds. */
+/** A shorter deadline is refused, because the user most likely meant the number as seconds. */
 const DEADLINE_MS_MIN = 100;
-const LOCK_DELAY_MS_MIN = 100;
 
 export type Settings = ReturnType<typeof settingsOf>;
 export type GrantRequest = ReturnType<typeof requestOf>;
@@ -66,12 +66,18 @@ export function requestOf(scope: string, options: GrantOptions, settings: Settin
     ttlMs: durationMs('ttl', options.ttl ?? settings.ttlMs, 1000),
     attempt: optionalAttempt(options),
     stallLimitMs: stallLimit === undefined ? undefined : durationMs('stallLimit', stallLimit, 1000),
-    lockDelayMs: durationMs('lockDelay', lockDelay) && durationMs('lockDelay', lockDelay, LOCK_DELAY_MS_MIN),
+    lockDelayMs: lockDelayMs(lockDelay),
     metadata: text('metadata', options.metadata ?? ''),
     audience: texts('audience', options.audience ?? []),
     signatures: whole('signatures', options.signatures ?? 1, 1, SIGNATURES_MAX),
     proof: Boolean(options.proof),
   };
+}
+
+/** Returns the request of a resumed grant. Its TTL is a placeholder until the cluster has reported the real one. */
+export function resumeRequestOf({ scope, audience, signatures }: Handle, options: ResumeOptions, settings: Settings) {
+  checkOptions('resume()', options, RESUME_OPTIONS.split(' '));
+  return requestOf(scope, { ...options, audience, signatures }, settings);
 }
 
 export function routeOf(options: ConnectOptions): Route {

@@ -1,6 +1,7 @@
 // Argument checks. They accept any type, because no compiler checks the calls of JavaScript programs.
+//
+// Temporal's workflow code imports this file, so it must not use Node's modules.
 
-import { Buffer } from 'node:buffer';
 import { UsageError } from './errors.js';
 
 /** Text with units, such as `"30s"` or `"1m 30s"`, or a number of milliseconds. */
@@ -8,6 +9,10 @@ export type Duration = string | number;
 
 /** The cluster's bound for TTLs, waits, stall limits and lock delays. */
 const DURATION_MS_MAX = 86_400_000;
+/** The most signatures that a certificate can have, since a cluster has at most this many voters. */
+export const SIGNATURES_MAX = 9;
+/** A shorter lock delay is refused, because the user most likely meant the number as seconds. */
+const LOCK_DELAY_MS_MIN = 100;
 const UNITS: [RegExp, number][] = [
   [/^(ms|msecs?|millis|milliseconds?)$/, 1],
   [/^(s|secs?|seconds?)$/, 1000],
@@ -28,6 +33,10 @@ export function durationMs(name: string, value: unknown, leastMs = 0, daysMax = 
     throw new UsageError(`${name}: ${shown}${unit} is out of range; give from ${leastMs} ms to ${most}, such as "30s"`);
   }
   return Math.ceil(ms);
+}
+
+export function lockDelayMs(value: unknown): number {
+  return durationMs('lockDelay', value) && durationMs('lockDelay', value, LOCK_DELAY_MS_MIN);
 }
 
 /**
@@ -61,24 +70,26 @@ export function whole(name: string, value: unknown, least = 0, most = Number.MAX
   throw new UsageError(`${name} must be a whole number from ${least} to ${most}, not ${shown}`);
 }
 
-/** Returns bytes unchanged, and encodes a string as UTF-8. */
-export function bytes(name: string, value: unknown): Uint8Array {
-  if (typeof value === 'string') return Buffer.from(text(name, value));
-  if (ArrayBuffer.isView(value)) return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
-  throw new UsageError(`${name} must be a string or a Uint8Array, not ${kindOf(value)}; serialise it first`);
-}
-
 export const checkScope = (value: unknown): string => checkName('scope', value, 512);
 export const checkIntent = (value: unknown): string => checkName('intent', value, 256);
 export const checkHolder = (value: unknown): string => checkName('holder', value, 256);
 
 export function checkName(name: string, value: unknown, bytesMax: number): string {
   const checked = text(name, value);
-  const length = Buffer.byteLength(checked);
+  const length = utf8Length(checked);
   if (length === 0 || length > bytesMax) throw new UsageError(`${name} has ${length} bytes; give it 1 to ${bytesMax}`);
   const at = checked.search(/\p{Cc}/u);
   if (at >= 0) throw new UsageError(`${name} ${JSON.stringify(checked)} has a control character at ${at}; remove it`);
   return checked;
+}
+
+function utf8Length(value: string): number {
+  let length = 0;
+  for (const character of value) {
+    const code = character.codePointAt(0) ?? 0;
+    length += code < 0x80 ? 1 : code < 0x800 ? 2 : code < 0x10000 ? 3 : 4;
+  }
+  return length;
 }
 
 /** Refuses unknown options, because a misspelt option would silently switch a protection off. */

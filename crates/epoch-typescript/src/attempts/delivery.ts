@@ -5,6 +5,13 @@ import { AttemptReplaced, EpochError, GrantLost } from '../errors.js';
 import { highestAttempt, replacementOf } from './replacement.js';
 import { describeAttempt, type TaskAttempt } from './task.js';
 
+/** The job system's limit on an attempt. */
+export interface Deadline {
+  /** Aborts with a `GrantLost` when the attempt is given up. Each read of the signal checks the clock. */
+  readonly signal: AbortSignal;
+  leftMs(): number | undefined;
+}
+
 export class Delivery {
   /**
    * The state of the job's function. An attempt that is only named in options has no function, and stays `running`.
@@ -19,7 +26,15 @@ export class Delivery {
   /** The grants that were handed out, and whose blocks have not ended. */
   readonly holds = new Set<{ abandon(): void }>();
 
-  constructor(readonly attempt: TaskAttempt) {}
+  constructor(
+    readonly attempt: TaskAttempt,
+    readonly deadline?: Deadline,
+  ) {}
+
+  /** Whether the attempt has requested a grant. */
+  get isUsed(): boolean {
+    return this.#clusters.size > 0;
+  }
 
   // The next three methods exist only if another job may have the same task name. See `bullmq/ambiguous.ts`.
 
@@ -47,6 +62,7 @@ export class Delivery {
    * overwrite its result.
    */
   refusal(cluster: Cluster): Promise<unknown> {
+    if (this.deadline?.signal.aborted) return this.explain(cluster, this.deadline.signal.reason);
     const message =
       `${describeAttempt(this.attempt)} has failed, so the work that it started gets no more grants; ` +
       'if this is another job, run it in withAttempt(undefined, ...), or with an attempt of its own';
@@ -79,6 +95,13 @@ export class Delivery {
     const answers = await Promise.allSettled([...this.#clusters].map((cluster) => this.#ask(cluster)));
     const failure = answers.find((answer) => answer.status === 'rejected');
     if (failure && !this.#replaced) throw failure.reason;
+  }
+
+  /** Throws `AttemptReplaced` if a higher attempt has begun, and `Unavailable` if the cluster does not answer. */
+  async confirm(cluster: Cluster): Promise<void> {
+    await this.#ask(cluster);
+    const replacement = this.knownReplacement();
+    if (replacement) throw replacement;
   }
 
   /**

@@ -5,7 +5,7 @@ import threads from 'node:worker_threads';
 import { after, nowMs, pause } from '../clock.js';
 import type { Fetch } from '../options.js';
 import { warn } from '../warn.js';
-import { type Address, EXIT_MS, Keeper, type Order } from './keeper.js';
+import { EXIT_MS, Keeper, type Order, type Parting } from './keeper.js';
 import { THREAD_SOURCE } from './thread-source.js';
 
 /** How long a grant waits for the thread to start. A thread that starts later still receives its orders. */
@@ -13,8 +13,8 @@ const START_MS = 10_000;
 /** The thread ends after this long without sessions, to free its memory. */
 const IDLE_MS = 60_000;
 
-const tracked = new Map<string, Keepalives>();
-const announce = (id: string) => tracked.get(id)?.onLoss();
+const tracked = new Map<number, Keepalives>();
+const announce = (key: number) => tracked.get(key)?.onLoss();
 const timers = new Keeper(announce);
 let thread: { worker: threads.Worker; ready: Promise<void> } | undefined;
 let hasFailed = false;
@@ -53,7 +53,7 @@ function spawn() {
       if (thread?.worker === worker) fallBack(cause);
       settle();
     };
-    worker.on('message', (id: string) => (id ? announce(id) : settle()));
+    worker.on('message', (key: number) => (key ? announce(key) : settle()));
     worker.on('error', ended).on('exit', () => ended('it was stopped'));
   });
   return { worker, ready: pause(START_MS, { event }).then(() => worker.unref()) };
@@ -79,8 +79,8 @@ function fallBack(cause: unknown): void {
   for (const keepalives of tracked.values()) keepalives.moveToTimers();
 }
 
-/** Closes sessions during the process's `exit` event, when only the keepalive thread can still make calls. */
-export function closeAtExit(sessions: Address[]): void {
+/** Closes or renews sessions during the process's `exit` event, when only the keepalive thread can still make calls. */
+export function partAtExit(sessions: Parting[]): void {
   if (!thread || sessions.length === 0) return;
   const done = new Int32Array(new SharedArrayBuffer(4));
   thread.worker.postMessage([{ kind: 'exit', sessions, done } satisfies Order, nowMs()]);
@@ -93,7 +93,7 @@ export class Keepalives {
   readonly #orders: Order[] = [];
 
   constructor(
-    private readonly id: string,
+    private readonly key: number,
     wantsThread: boolean,
     private readonly fetch: Fetch | undefined,
     readonly onLoss: () => void,
@@ -101,7 +101,7 @@ export class Keepalives {
     // The thread may have ended while the session was being opened.
     if (wantsThread && !thread) void startThread();
     this.isInThread = wantsThread && thread !== undefined;
-    tracked.set(id, this);
+    tracked.set(key, this);
   }
 
   order(order: Order): void {
@@ -117,8 +117,8 @@ export class Keepalives {
   }
 
   stop(): void {
-    if (!tracked.delete(this.id)) return;
-    this.order({ kind: 'forget', id: this.id });
+    if (!tracked.delete(this.key)) return;
+    this.order({ kind: 'forget', key: this.key });
     if (thread && tracked.size === 0) endWhenIdle();
   }
 }

@@ -4,7 +4,7 @@ import { after, nowMs } from '../clock.js';
 import type { Fetch } from '../options.js';
 import { call } from '../transport/call.js';
 import { Gate } from '../transport/gate.js';
-import { Pool } from '../transport/pool.js';
+import { type Call, Pool } from '../transport/pool.js';
 import type { Route } from '../transport/route.js';
 import { Link } from './link.js';
 import { type Held, Renewal, type Schedule, type Terms } from './renewal.js';
@@ -32,19 +32,25 @@ export interface Address {
   preferred: string;
 }
 
+/** A session at the process's exit. A resumed grant's session is renewed once more, and any other is closed. */
+export interface Parting extends Address {
+  key: number;
+  isKept: boolean;
+}
+
 export type Order =
   | ({ kind: 'track' } & Address & Terms)
-  | { kind: 'hold'; id: string; held: Held }
-  | { kind: 'forget'; id: string }
-  | { kind: 'exit'; sessions: Address[]; done: Int32Array };
+  | { kind: 'hold'; key: number; held: Held }
+  | { kind: 'forget'; key: number }
+  | { kind: 'exit'; sessions: Parting[]; done: Int32Array };
 
 export class Keeper implements Schedule {
   offsetMs = 0;
-  readonly #renewals = new Map<string, { renewal: Renewal; key: string }>();
+  readonly #renewals = new Map<number, { renewal: Renewal; linkKey: string }>();
   readonly #links = new Map<string, Link>();
   #timer: { atMs: number; cancel(): void } | undefined;
 
-  constructor(private readonly onLoss: (id: string) => void) {}
+  constructor(private readonly onLoss: (key: number) => void) {}
 
   /**
    * Carries out an order. `sentMs` is on the sender's clock, and is used to align the two threads' clocks. If
@@ -54,9 +60,9 @@ export class Keeper implements Schedule {
   obey(order: Order, sentMs: number, fetch?: Fetch): void {
     this.offsetMs = Math.max(sentMs - nowMs(), this.#renewals.size > 0 ? this.offsetMs : -Infinity);
     if (order.kind === 'track') this.#track(order, fetch);
-    else if (order.kind === 'hold') this.#renewals.get(order.id)?.renewal.hold(order.held);
-    else if (order.kind === 'forget') this.#forget(order.id);
-    else void this.#closeAll(order.sessions, order.done);
+    else if (order.kind === 'hold') this.#renewals.get(order.key)?.renewal.hold(order.held);
+    else if (order.kind === 'forget') this.#forget(order.key);
+    else void this.#partFrom(order.sessions, order.done);
   }
 
   nowMs(): number {
@@ -72,9 +78,9 @@ export class Keeper implements Schedule {
     this.#timer = { atMs, cancel: after(delayMs, () => this.#tick(), true) };
   }
 
-  lost(id: string): void {
-    this.#forget(id);
-    this.onLoss(id);
+  lost(key: number): void {
+    this.#forget(key);
+    this.onLoss(key);
   }
 
   #tick(): void {
@@ -85,42 +91,43 @@ export class Keeper implements Schedule {
 
   #track(order: Order & { kind: 'track' }, fetch?: Fetch): void {
     // The key includes the TTL, so that a short lease never queues behind the longer time-outs of long leases.
-    const key = [order.client, order.route.home, order.ttlMs].join();
-    const link = this.#links.get(key) ?? new Link(poolFor(order, fetch), order.ttlMs, this);
-    this.#links.set(key, link);
+    const linkKey = [order.client, order.route.home, order.ttlMs].join();
+    const link = this.#links.get(linkKey) ?? new Link(poolFor(order, fetch), order.ttlMs, this);
+    this.#links.set(linkKey, link);
     const renewal = new Renewal(order, link, this);
     link.renewals.add(renewal);
-    this.#renewals.set(order.id, { renewal, key });
+    this.#renewals.set(order.key, { renewal, linkKey });
     link.wakeAt(renewal.wakeMs);
   }
 
-  #forget(id: string): void {
-    const tracked = this.#renewals.get(id);
+  #forget(key: number): void {
+    const tracked = this.#renewals.get(key);
     if (!tracked) return;
-    const { renewal, key } = tracked;
-    this.#renewals.delete(id);
+    const { renewal, linkKey } = tracked;
+    this.#renewals.delete(key);
     renewal.stop();
     renewal.link.renewals.delete(renewal);
     if (renewal.link.renewals.size > 0) return;
-    this.#links.delete(key);
+    this.#links.delete(linkKey);
     renewal.link.pool.close();
   }
 
-  async #closeAll(sessions: Address[], done: Int32Array): Promise<void> {
+  async #partFrom(sessions: Parting[], done: Int32Array): Promise<void> {
     const pools = new Map<string, Pool>();
     const gates = new Map<string, Gate>();
-    const close = async (address: Address) => {
-      const renewal = this.#renewals.get(address.id)?.renewal;
+    const part = async (address: Parting) => {
+      const renewal = this.#renewals.get(address.key)?.renewal;
       renewal?.stop();
       // If the session's release has already begun, it has no `renewal` any more, so use a pool for its client.
       const pool = renewal?.link.pool ?? pools.get(address.client) ?? poolFor(address);
       if (!renewal) pools.set(address.client, pool);
       const gate = gates.get(address.client) ?? new Gate(CLOSES_IN_FLIGHT_MAX);
       gates.set(address.client, gate);
-      const request = { method: 'DELETE', path: `/v1/sessions/${address.id}` } as const;
+      const path = `/v1/sessions/${address.id}`;
+      const request: Call = address.isKept ? { method: 'POST', path: `${path}/keepalive` } : { method: 'DELETE', path };
       await gate.pass(() => call(pool, request, { deadlineMs: EXIT_MS }));
     };
-    await Promise.allSettled(sessions.map(close));
+    await Promise.allSettled(sessions.map(part));
     Atomics.store(done, 0, 1);
     Atomics.notify(done, 0);
   }

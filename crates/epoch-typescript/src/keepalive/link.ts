@@ -104,7 +104,11 @@ export class Link {
     try {
       const request = { method: 'POST', path: '/v1/keepalives', body, isOptional: true } as const;
       const answer = await call<{ keepalives: Reply[] }>(this.pool, request, { ...this.#limits, signal });
-      const replies = new Map(answer.body.keepalives.map((reply) => [reply.session_id, reply]));
+      const replies = new Map<string | undefined, Reply>();
+      for (const reply of answer.body.keepalives) {
+        // Two renewals of one session can have different epochs. If either digest differs, both check their grant.
+        if (!replies.get(reply.session_id)?.grants_differ) replies.set(reply.session_id, reply);
+      }
       for (const renewal of renewals) void renewal.answered(replies.get(renewal.id) ?? {}, answer.sentMs);
       return true;
     } catch (error) {

@@ -55,7 +55,8 @@ interface Connection {
 }
 
 export class LossStreams {
-  readonly #listeners = new Map<string, Listener>();
+  /** The listeners of each session. */
+  readonly #listeners = new Map<string, Set<Listener>>();
   /** The sessions that have no stream yet, oldest first, each with the time at which it was added. */
   readonly #fresh = new Map<string, number>();
   readonly #streams = new Set<Stream>();
@@ -70,16 +71,29 @@ export class LossStreams {
   ) {}
 
   add(listener: Listener): void {
-    this.#listeners.set(listener.id, listener);
+    const others = this.#listeners.get(listener.id);
+    if (others) {
+      others.add(listener);
+      if (this.#streamOf.has(listener.id)) listener.subscribed();
+      return;
+    }
+    this.#listeners.set(listener.id, new Set([listener]));
     this.#fresh.set(listener.id, nowMs());
     if (!this.#hasTimer) after(AGE_MS_MAX, () => this.#startFresh(), true);
     this.#hasTimer = true;
   }
 
-  delete(id: string): void {
+  delete(listener: Listener): void {
+    const { id } = listener;
+    const listeners = this.#listeners.get(id);
+    if (!listeners?.delete(listener) || listeners.size > 0) return;
     this.#listeners.delete(id);
     this.#fresh.delete(id);
     this.#move(id, undefined);
+  }
+
+  #notify(id: string, notice: Notice): void {
+    for (const listener of this.#listeners.get(id) ?? []) listener.notified(notice);
   }
 
   #startFresh(): void {
@@ -158,7 +172,7 @@ export class LossStreams {
         if (rest.length > BODY_LENGTH_MAX) stop();
         for (const line of lines) {
           const notice = JSON.parse(line) as Notice;
-          this.#listeners.get(notice.session_id ?? '')?.notified(notice);
+          this.#notify(notice.session_id ?? '', notice);
           if (open.signal.aborted) return;
           if (connection.ending !== 'served') this.#subscribed(stream, connection);
           else if (connection.ids.length === 1 && this.#mayJoinAnother(stream)) stop();
@@ -191,9 +205,9 @@ export class LossStreams {
   #subscribed(stream: Stream, connection: Connection): void {
     connection.ending = 'served';
     for (const id of connection.ids) {
-      const listener = this.#listeners.get(id);
-      if (listener) this.#move(id, stream);
-      listener?.subscribed();
+      const listeners = this.#listeners.get(id);
+      if (listeners) this.#move(id, stream);
+      for (const listener of listeners ?? []) listener.subscribed();
     }
   }
 
@@ -207,7 +221,7 @@ export class LossStreams {
 
   async #refused([id = '', ...others]: string[], response: HttpResponse): Promise<Connection['ending']> {
     const { reason } = ((await readJson(response)) ?? {}) as Notice;
-    if (others.length === 0) this.#listeners.get(id)?.notified({ reason });
+    if (others.length === 0) this.#notify(id, { reason });
     if (response.status === 429) return 'at its limit';
     if (response.status === 404) return 'no route';
     if (reason !== undefined) return 'refused';

@@ -13,6 +13,8 @@ const SLOT_MS = 100;
 export interface Terms {
   /** The session's secret id. */
   id: string;
+  /** Names this renewal. A session has several if steps in one process have resumed its grant. */
+  key: number;
   ttlMs: number;
   cell: ArrayBufferLike;
   /**
@@ -21,6 +23,8 @@ export interface Terms {
   waitEndMs: number;
   /** The session's grant, if the call that opened the session also acquired the scope. */
   held: Held | undefined;
+  /** Set if the session will never hold a grant. Its end is reported at once all the same. */
+  isEmpty: boolean;
 }
 
 export interface Held {
@@ -41,7 +45,7 @@ export interface Schedule {
   readonly offsetMs: number;
   nowMs(): number;
   wakeAt(ms: number): void;
-  lost(id: string): void;
+  lost(key: number): void;
 }
 
 export class Renewal implements Listener {
@@ -69,6 +73,7 @@ export class Renewal implements Listener {
     this.#cell = new LeaseCell(terms.cell);
     this.#dueMs = this.#nextAfter(this.#cell.endMs - terms.ttlMs);
     if (terms.held) this.hold(terms.held);
+    else if (terms.isEmpty) link.losses.add(this);
   }
 
   /** When the lease ends or the next keepalive is due, whichever comes first. */
@@ -149,7 +154,7 @@ export class Renewal implements Listener {
     this.isStopped = true;
     this.#stop.abort();
     this.#onStop?.();
-    this.link.losses.delete(this.id);
+    this.link.losses.delete(this);
   }
 
   #continueAt(nextMs: number): void {
@@ -183,7 +188,7 @@ export class Renewal implements Listener {
   #lose(cause: Loss): void {
     if (this.isStopped) return;
     this.#cell.lose(cause, this.schedule.nowMs());
-    this.schedule.lost(this.id);
+    this.schedule.lost(this.terms.key);
   }
 }
 

@@ -1,8 +1,8 @@
-// The keepalive thread's program. It posts an empty string when it is ready, and then the id of each lost session.
+// The keepalive thread's program. It posts 0 when it is ready, and then the key of each lost renewal.
 
 import { parentPort } from 'node:worker_threads';
 import { Keeper, type Order } from './keeper.js';
 
-const keeper = new Keeper((id) => parentPort?.postMessage(id));
+const keeper = new Keeper((key) => parentPort?.postMessage(key));
 parentPort?.on('message', ([order, sentMs]: [Order, number]) => keeper.obey(order, sentMs));
-parentPort?.postMessage('');
+parentPort?.postMessage(0);

@@ -1,9 +1,11 @@
 // Calls the guard inside a transaction that the caller begins and ends.
 
 import { randomUUID } from 'node:crypto';
+import { bytes } from '../bytes.js';
 import { EpochError, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
-import { bytes, checkIntent, checkOptions } from '../values.js';
+import { onAbort } from '../signals.js';
+import { checkIntent, checkOptions } from '../values.js';
 import { findConnection, notATransaction } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { sqlState } from './failures.js';
@@ -81,27 +83,38 @@ async function guarded<T>(
   };
   return watch.inTurn(async () => {
     const guard = new Guard(lease, query, { route: connection.identity, cursor, beforeLock });
+    const refuse = (error: Error) =>
+      watch.fail(error, async () => {
+        await guard.undo();
+        // Make the commit fail. Otherwise a caller that catches the error and commits would believe its work is
+        // stored.
+        await query(failAtCommit(cursor, REFUSED));
+      });
     try {
       const result = await call(guard, watch);
+      lease.dismissal?.throwIfAborted();
       watch.isConfirmed = true;
       // Keep the scope until the transaction ends. Otherwise a successor could read rows that the commit will change.
       lease.keepFor(watch.ended);
+      refuseAtDismissal(lease, watch, refuse);
       await query(`CLOSE ${cursor}`);
       return result;
     } catch (error) {
       if (error instanceof EndedEarly) {
         if (!watch.isConfirmed) watch.end();
       } else if (error instanceof EpochError) {
-        await watch.fail(error, async () => {
-          await guard.undo();
-          // Make the commit fail. Otherwise a caller that catches the error and commits would believe its
-          // work is stored.
-          await query(failAtCommit(cursor, REFUSED));
-        });
+        await refuse(error);
       }
       throw error;
     }
   });
+}
+
+/** Rolls back the caller's transaction when the grant's attempt is over, so that a hanging block frees the fence. */
+function refuseAtDismissal({ dismissal }: Lease, watch: Watch, refuse: (error: Error) => Promise<void>): void {
+  if (!dismissal) return;
+  const rollBack = () => void watch.inTurn(() => refuse(dismissal.reason as Error)).catch(() => undefined);
+  void watch.ended.then(onAbort(dismissal, rollBack));
 }
 
 /**

@@ -30,6 +30,12 @@ const DATABASE =
   "pg_catalog.current_database() || ' ' || (EXTRACT(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1e6)::bigint";
 const IDENTITY = `${DATABASE}, pg_catalog.txid_current()::text`;
 
+const IDLE_LIMIT = "'idle_in_transaction_session_timeout'";
+/** The largest value of that setting. */
+const IDLE_MS_MAX = 2 ** 31 - 1;
+/** A running step rolls back by itself at its deadline. PostgreSQL waits this much longer. */
+const IDLE_MARGIN_MS = 1000;
+
 type Values = (string | null)[];
 
 /** A call of a function that takes the certificate and the scope. */
@@ -112,6 +118,12 @@ export class Guard {
         payload_sha256 => pg_catalog.decode($4::text, 'hex')`,
       values: [write.intent ?? null, write.expectedRevision?.toString() ?? null, write.digest ?? null],
     });
+    // Ask while the fence is locked. A higher attempt that begins later is then admitted only after this
+    // transaction has ended.
+    await this.#lease.confirmStep?.().catch((error: unknown) => {
+      if (error instanceof GrantLost) this.#lease.lose(error);
+      throw error;
+    });
     const [replayed, revision, outcome] = row as [boolean, number, string | null];
     if (write.intent !== undefined) this.#lease.recordWrite?.(write.intent, replayed);
     return { replayed, revision, outcome: outcome === null ? undefined : Buffer.from(outcome, 'hex') };
@@ -157,6 +169,7 @@ export class Guard {
   async #decide(write: Write, call: Call): Promise<unknown[] | undefined> {
     let row;
     try {
+      await this.#limitIdleTime();
       row = await this.#present(write.scope, call);
     } catch (error) {
       // Forget that this guard has `admit_at_once`: after a restore, the database may have an older version of the
@@ -170,6 +183,19 @@ export class Guard {
     const loss = this.#lease.loss();
     if (loss) throw loss;
     return row;
+  }
+
+  /**
+   * Makes PostgreSQL end the transaction if its step is paused beyond its deadline. The guard ends a stalled
+   * transaction only for a higher epoch, so the step's retry would wait for the fence's lock forever.
+   */
+  async #limitIdleTime(): Promise<void> {
+    const leftMs = this.#lease.stepTimeLeftMs?.();
+    if (leftMs === undefined) return;
+    const limitMs = Math.min(Math.ceil(leftMs) + IDLE_MARGIN_MS, IDLE_MS_MAX);
+    const currentMs = `EXTRACT(epoch FROM pg_catalog.current_setting(${IDLE_LIMIT})::interval) * 1000`;
+    const condition = `${currentMs} NOT BETWEEN 1 AND ${limitMs} AND ${this.#isSameTransaction()}`;
+    await this.#select(`pg_catalog.set_config(${IDLE_LIMIT}, '${limitMs}', true)`, `WHERE ${condition}`, []);
   }
 
   async #present(scope: string, call: Call): Promise<unknown[] | undefined> {
@@ -236,7 +262,10 @@ export class Guard {
     } else if (needsBundles && !this.#chain) {
       await this.#import(await this.#lease.fetchChain());
       // Commit the import at once if possible, because other importers are blocked until it commits.
-      if (this.#circumstances.isEmpty) await this.#query('COMMIT AND CHAIN');
+      if (this.#circumstances.isEmpty) {
+        await this.#query('COMMIT AND CHAIN');
+        await this.#limitIdleTime();
+      }
     } else if (needsBundles && !this.#hasRenewed) {
       // The import did not help, so the certificate's key was retired. If no fresh certificate can be
       // fetched, the guard refuses the old one.

@@ -2,6 +2,7 @@
 
 import { EpochError, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
+import { unlessAborted } from '../signals.js';
 import { checkOptions, kindOf } from '../values.js';
 import { type Driver, findConnection, type Query, unsupported } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
@@ -37,7 +38,7 @@ export async function transaction<D extends Database, T>(
   const committed = inNewTransaction(lease, db, async (driver, wait) => {
     if (level) await driver.query(`SET TRANSACTION ISOLATION LEVEL ${level}`);
     const [admission, identity] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
-    const block = (handle: object) => work(handle as TransactionOf<D>, admission);
+    const block = (handle: object) => unlessAborted(lease.dismissal, () => work(handle as TransactionOf<D>, admission));
     if (driver.isPool) throw unsupported('the pool');
     watch = Watch.of(driver.connection() ?? (await findConnection(driver)));
     watch.isConfirmed = true;

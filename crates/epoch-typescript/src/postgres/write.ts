@@ -1,9 +1,10 @@
 // Validates the options of one guarded write.
 
 import { createHash } from 'node:crypto';
+import { bytes } from '../bytes.js';
 import { UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
-import { bytes, checkIntent, checkScope, whole } from '../values.js';
+import { checkIntent, checkScope, whole } from '../values.js';
 import type { WriteOptions } from './types.js';
 
 export const WRITE_OPTIONS = ['intent', 'payload', 'expectedRevision', 'scope'];
