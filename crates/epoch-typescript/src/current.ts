@@ -4,7 +4,7 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { UsageError } from './errors.js';
 import type { Grant } from './grant.js';
 import type { Lease } from './lease.js';
-import { enterBlock, hasRunningBlock, isContested, mayBeAnotherJob, warnOnce } from './overlap.js';
+import { enterBlock, hasRunningBlock, isContested, isStepGrant, mayBeAnotherJob, warnOnce } from './overlap.js';
 
 interface Registry {
   /** The grants of the enclosing blocks, innermost first. */
@@ -25,15 +25,18 @@ const { blocks, leases } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY] 
  *
  * Behind a shared queue, the result can be another job's grant, so prefer to pass the grant explicitly. This
  * function and unbound clients warn once if the process has run jobs concurrently. With a `scope`, as in
- * `FencedSaver`, the warning comes only if two jobs had that scope.
+ * `FencedSaver`, the warning comes only if two jobs had that scope. This function does not warn of the grant of
+ * `withWorkflowGrant`, so call it before the activity queues any work.
  */
 export function currentGrant(scope?: string): Grant {
+  const found = findGrant(scope);
+  if (found && isStepGrant(found)) return found;
   const grant = implicitGrant(scope, 'currentGrant()', 'the grant that your block was given');
   if (grant) return grant;
   const wanted = scope === undefined ? 'grant' : `grant of ${JSON.stringify(scope)}`;
   throw new UsageError(
     `no ${wanted} is current here; call this inside client.withGrant(), or inside grant.run() ` +
-      'if the grant is from client.grant()',
+      'if the grant is from client.grant(). An activity needs withWorkflowGrant(), and a worker with epochdPlugin()',
   );
 }
 

@@ -5,7 +5,7 @@
 // | Subject | Files |
 // | --- | --- |
 // | Connecting | The client (`client.ts`), and the state that it shares with its grants (`cluster.ts`). |
-// | Settings | Options (`options.ts`), and their checks (`settings.ts`, `values.ts`). |
+// | Settings | Options (`options.ts`), and their checks (`settings.ts`, `values.ts`, `bytes.ts`). |
 // | The holder | The holder's name (`holder-name.ts`), and its proofs of possession (`holder-key.ts`). |
 // | Calls | `transport/` picks nodes (`transport/pool.ts`) and retries (`transport/call.ts`). |
 // | Host names | `transport/resolver.ts` keeps a slow name server from delaying new connections. |
@@ -14,6 +14,7 @@
 // | A lease's end | `keepalive/cell.ts` keeps the end time in shared memory, so a check needs no event loop. |
 // | Taking a grant | `acquire.ts` opens a session (`session.ts`), and `hold.ts` ties it to the caller's block. |
 // | The open | `opening.ts` opens and acquires in one call, and tracks whether the outcome is unknown. |
+// | Steps | A detached grant's handle (`handle.ts`), and the calls that need only a handle (`detached.ts`). |
 // | Using a grant | The interface for users (`grant.ts`), and the interface for drivers (`lease.ts`). |
 // | Records | Reads and writes (`records.ts`), and the order of the writes (`record-order.ts`). |
 // | Certificates | `certificates.ts` replaces certificates before they expire, and when their key is retired. |
@@ -22,13 +23,14 @@
 // | Attempts | `attempts/` has task names (`attempts/task.ts`), and the context's attempt (`attempts/ambient.ts`). |
 // | A replaced attempt | `attempts/replacement.ts` detects a higher attempt, and `attempts/delivery.ts` remembers it. |
 // | Job systems | `bullmq/` and `temporal/` take the attempt from a job. |
+// | Workflows | `workflow/` runs in Temporal's sandbox, and holds a grant across a workflow's activities. |
 // | Scope templates | `scope.ts` |
 // | Guarded writes | `postgres/`, with one file or more for each driver in `postgres/drivers/`. |
 // | Gateways | `gateway/` fences HTTP (`gateway/fetch.ts`) and MCP tool calls (`gateway/mcp.ts`). |
 // | LangGraph | `langgraph/` is the checkpointer. |
 // | Users' tests | `testing/` is the test cluster, which reaches into the package by `test-hooks.ts`. |
 // | Errors | Errors for reasons (`errors.ts`), and failures that no caller waits for (`warn.ts`). |
-// | Views | `view.ts` makes an object that shares another's state. |
+// | Helpers | `view.ts` makes an object that shares another's state. `signals.ts` works with abort signals. |
 
 export { currentAttempt, withAttempt } from './attempts/index.js';
 export type { TaskAttempt } from './attempts/task.js';
@@ -55,7 +57,7 @@ export {
   UsageError,
 } from './errors.js';
 export { Grant } from './grant.js';
-export type { ConnectOptions, Fetch, GrantOptions } from './options.js';
+export type { ConnectOptions, Fetch, GrantOptions, ResumeOptions } from './options.js';
 export { kyselyDialect } from './postgres/index.js';
 export type { Admission, Database, Transaction, TransactionOptions, WriteOptions } from './postgres/index.js';
 export type { PutRecordOptions, RecordChange, RecordInfo, RecordOptions, ScopeRecord } from './records.js';

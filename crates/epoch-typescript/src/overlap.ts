@@ -10,6 +10,8 @@ import { warn } from './warn.js';
 const running = new Set<{ grant: Grant }>();
 /** Grants whose block ran at the same time as the block of another grant of the same scope. */
 const contested = new WeakSet<Grant>();
+/** Grants that an engine has resumed around a step. The step has no other way to them than `currentGrant()`. */
+const stepGrants = new WeakSet<Grant>();
 const warned = new Set<string>();
 /** This flag is never cleared, because a job's task can remain in a queue after the job's block has ended. */
 let haveJobsOverlapped = false;
@@ -36,6 +38,14 @@ export function mayBeAnotherJob(context: readonly Grant[]): boolean {
 /** Whether even a look-up by scope may have found another job's grant. */
 export function isContested(grant: Grant): boolean {
   return contested.has(grant);
+}
+
+export function markStepGrant(grant: Grant): void {
+  stepGrants.add(grant);
+}
+
+export function isStepGrant(grant: Grant): boolean {
+  return stepGrants.has(grant);
 }
 
 export function warnOnce(form: string, replacement: string): void {

@@ -1,0 +1,89 @@
+// The workflow's interceptors. They hand the grants to each step, and release what the workflow's end leaves open.
+
+import {
+  ActivityFailure,
+  type ActivityInput,
+  ApplicationFailure,
+  ContinueAsNew,
+  defaultPayloadConverter,
+  type LocalActivityInput,
+  scheduleActivity,
+  scheduleLocalActivity,
+  TemporalFailure,
+  type WorkflowInterceptors,
+} from '@temporalio/workflow';
+import { UsageError } from '../errors.js';
+import { enclosing, hasOpenBlocks, releaseOpenBlocks } from './block.js';
+import { GRANTS_HEADER, isOwnActivity, RUN_RESET, type StepGrant } from './wire.js';
+
+let isInstalled = false;
+
+export function hasInterceptors(): boolean {
+  return isInstalled;
+}
+
+/** Temporal calls this for each run, because `epochdPlugin` lists this module. Workflow code does not call it. */
+export function interceptors(): WorkflowInterceptors {
+  isInstalled = true;
+  return {
+    inbound: [
+      {
+        execute: (input, next) => runWorkflow(() => next(input)),
+        handleSignal: (input, next) => outsideBlocks(() => next(input)),
+        handleUpdate: (input, next) => outsideBlocks(() => next(input)),
+      },
+    ],
+    outbound: [
+      {
+        scheduleActivity: (input, next) => scheduleStep(input, next, scheduleActivity),
+        scheduleLocalActivity: (input, next) => scheduleStep(input, next, scheduleLocalActivity),
+      },
+    ],
+  };
+}
+
+/** Turns a `UsageError` into a failure of the workflow. As a plain error, it would leave the run's caller waiting. */
+export function asFailure(error: unknown): unknown {
+  return error instanceof UsageError ? ApplicationFailure.nonRetryable(error.message, error.name) : error;
+}
+
+/** Whether `error` ends the run if nothing catches it. Any other error is a bug, and fails only the workflow task. */
+export function endsRun(error: unknown): boolean {
+  return error instanceof TemporalFailure || error instanceof ContinueAsNew || error instanceof UsageError;
+}
+
+async function runWorkflow(workflow: () => Promise<unknown>): Promise<unknown> {
+  try {
+    const result = await workflow();
+    if (hasOpenBlocks()) await releaseOpenBlocks();
+    return result;
+  } catch (error) {
+    if (endsRun(error) && hasOpenBlocks()) await releaseOpenBlocks();
+    throw asFailure(error);
+  }
+}
+
+/** Temporal calls a handler from within `setHandler` if its message came first. It must not inherit that block. */
+function outsideBlocks<T>(handler: () => T): T {
+  return enclosing.getStore() ? enclosing.run([], handler) : handler();
+}
+
+function scheduleStep<Input extends ActivityInput | LocalActivityInput>(
+  input: Input,
+  next: (input: Input) => Promise<unknown>,
+  schedule: (type: string, args: unknown[], options: Input['options'], types: Input['typeInfo']) => Promise<unknown>,
+): Promise<unknown> {
+  const sent = (enclosing.getStore() ?? []).flatMap((block) => (block.issued ? { block, issued: block.issued } : []));
+  if (sent.length === 0 || isOwnActivity(input.activityType)) return next(input);
+  const grants = sent.map(({ block, issued }): StepGrant => ({ scope: block.terms.scope, ...issued }));
+  const headers = { ...input.headers, [GRANTS_HEADER]: defaultPayloadConverter.toPayload(grants) };
+  return next({ ...input, headers }).catch(async (error: unknown) => {
+    // A local activity's failure may come without an `ActivityFailure` around it.
+    const cause = error instanceof ActivityFailure ? error.cause : error;
+    if (!(cause instanceof ApplicationFailure) || cause.type !== RUN_RESET) throw error;
+    for (const { block, issued } of sent) {
+      if (issued.run_id !== cause.details?.[0]) await block.reissue(issued);
+    }
+    return schedule(input.activityType, input.args, input.options, input.typeInfo);
+  });
+}

@@ -1,0 +1,56 @@
+// Runs the main cases of `withWorkflowGrant`. `slow/workflows.test.ts` has the others.
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { currentGrant, type Grant } from 'epochd';
+import { until } from '../support/cluster.js';
+import { warningsWith } from '../support/warnings.js';
+import { Hang, outcomeOf, pool, stateOf, story } from './workflows.js';
+
+test('two workflows that read in one activity and write in the next lose no update', async (t) => {
+  const hang = new Hang(t);
+  const { id, scope, serve, run, insert, stored } = story(t);
+  await serve({
+    async read(amount: number) {
+      const [total = 0] = await stored();
+      await hang.wait();
+      return Number(total) + amount;
+    },
+    write: (total: number) =>
+      currentGrant().transaction(pool, async (tx) => {
+        const { rowCount } = await tx.query('UPDATE report SET body = $2 WHERE id = $1', [id, total]);
+        if (rowCount === 0) await tx.query(insert(String(total)));
+      }),
+  });
+  const add = (input: number) => run(['read', 'write'], { input }, { workflowId: `${id}+${input}` });
+  const runs = await Promise.all([add(1), add(10)]);
+  await hang.reached();
+  await until(async () => (await stateOf(scope)).waiting === 1);
+  hang.end();
+  await Promise.all(runs.map((each) => each.result()));
+  assert.deepEqual(await stored(), ['11']);
+  assert.equal((await stateOf(scope)).held, false);
+  assert.equal(warningsWith('currentGrant()'), 0);
+});
+
+test('after a terminate, the next run replaces the zombie', async (t) => {
+  const hang = new Hang<Grant>(t);
+  const { serve, run, write, stored, refusals } = story(t);
+  let heldMs = 0;
+  await serve({
+    stuck: () => hang.wait(currentGrant()),
+    async next() {
+      heldMs = performance.now();
+      await write('next');
+    },
+  });
+  const first = await run(['stuck']);
+  const zombie = await hang.reached();
+  await first.terminate();
+  const startMs = performance.now();
+  await (await run(['next'])).result();
+  t.diagnostic(`from starting the next run until its first step runs: ${(heldMs - startMs).toFixed(0)} ms`);
+  await until(() => zombie.signal.aborted);
+  assert.equal(await outcomeOf(write('zombie', zombie)), 'Superseded');
+  assert.deepEqual([await stored(), await refusals()], [['next'], ['EPOCH_SUPERSEDED']]);
+});
