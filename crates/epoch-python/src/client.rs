@@ -8,7 +8,6 @@ use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Endpoint, OpenOptions, Options, Tls,
 use epoch_core::{Holder, error_chain, trimmed};
 use pyo3::prelude::*;
 
-use crate::attempt;
 use crate::certificate::NativeCertificate;
 use crate::cluster::SharedNativeClient;
 use crate::error::ErrorDetail;
@@ -16,6 +15,8 @@ use crate::holder::HolderName;
 use crate::lease::{LeaseRequest, NativeLease, Tickets};
 use crate::per_process::PerProcess;
 use crate::runtime::{NativeRuntime, Ticket};
+use crate::steps::Reissue;
+use crate::{attempt, steps};
 
 /// The attributes of `epochd._settings.Settings` that are needed here.
 #[derive(FromPyObject)]
@@ -107,20 +108,24 @@ impl NativeClient {
         }))))
     }
 
-    /// Starts acquiring a scope for `lease`, and answers each of the tickets exactly once.
+    /// Starts acquiring or resuming a grant for `lease`, and answers each of the tickets exactly once.
     fn hold(
         &self,
         lease: &NativeLease,
         arguments: GrantArguments,
         tickets: Tickets,
     ) -> Result<(), ErrorDetail> {
-        let mut open = OpenOptions::new(duration(arguments.ttl)?);
-        open.stall_limit = arguments.stall_limit.map(duration).transpose()?;
         let attempt = match (&arguments.task, arguments.attempt) {
             (Some(task), Some(number)) => Some(attempt::parse(task, number)?),
             (None, None) => None,
             _ => return Err(ErrorDetail::usage("give both task and attempt, or neither")),
         };
+        let client = Arc::clone(self.0.get()?);
+        if let Some(handle) = &arguments.handle {
+            return lease.resume(client, steps::parse(handle)?, attempt, tickets);
+        }
+        let mut open = OpenOptions::new(duration(arguments.ttl)?);
+        open.stall_limit = arguments.stall_limit.map(duration).transpose()?;
         let request = LeaseRequest {
             scope: arguments.scope.parse().map_err(ErrorDetail::usage)?,
             open,
@@ -131,7 +136,31 @@ impl NativeClient {
             audience: arguments.audience,
             signatures: arguments.signatures,
         };
-        lease.start(Arc::clone(self.0.get()?), request, tickets)
+        lease.acquire(client, request, tickets)
+    }
+
+    /// Releases a detached grant. The ticket's answer is empty if its session did not exist.
+    fn release(&self, handle: &str, ticket: Ticket) -> Result<(), ErrorDetail> {
+        let handle = steps::parse(handle)?;
+        let shared = Arc::clone(self.0.get()?);
+        self.0.get()?.runtime.spawn(async move {
+            let released = shared.client.release_grant(&handle).await;
+            let text = released.map(|was_held| if was_held { "released" } else { "" }.to_owned());
+            shared.mailbox.post(ticket, text.map_err(ErrorDetail::from));
+        });
+        Ok(())
+    }
+
+    /// Moves a detached grant to the next epoch, and answers the ticket with the new handle.
+    fn reissue(&self, handle: &str, acquire: Reissue, ticket: Ticket) -> Result<(), ErrorDetail> {
+        let handle = steps::parse(handle)?;
+        let shared = Arc::clone(self.0.get()?);
+        self.0.get()?.runtime.spawn(async move {
+            let reissued = steps::reissue(&shared.client, &handle, acquire).await;
+            let text = reissued.map(|handle| handle.to_string());
+            shared.mailbox.post(ticket, text);
+        });
+        Ok(())
     }
 
     /// Answers the ticket once all sessions that are now closing in the background have finished
@@ -216,4 +245,5 @@ struct GrantArguments {
     signatures: u32,
     task: Option<String>,
     attempt: Option<i128>,
+    handle: Option<String>,
 }

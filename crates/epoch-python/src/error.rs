@@ -3,7 +3,7 @@
 
 use std::fmt::Display;
 
-use epoch_client::{Error, ErrorKind, GrantLoss};
+use epoch_client::{Error, ErrorKind, GrantHandle, GrantLoss};
 use epoch_core::Reason;
 use epoch_guard::object::ObjectError;
 use pyo3::create_exception;
@@ -55,6 +55,20 @@ impl ErrorDetail {
         Self::new(Some("lost"), Some(reason), &message, "")
             .with("scope", scope)
             .with("epoch", epoch)
+    }
+
+    /// Builds the error for a handle whose grant the cluster no longer has. Unlike a loss in this
+    /// process, that is final for every later step too.
+    pub(crate) fn handle_ended(handle: &GrantHandle, reason: Reason) -> Self {
+        let (scope, epoch) = (handle.scope().as_str(), handle.epoch().get());
+        let message = format!(
+            "the grant of {scope:?} at epoch {epoch} is lost: it expired, was released or \
+             replaced, or belongs to another principal"
+        );
+        Self::new(Some("lost"), Some(reason), &message, "")
+            .with("scope", scope)
+            .with("epoch", epoch)
+            .with("handle_ended", true)
     }
 
     pub(crate) fn with(mut self, field: &str, value: impl Into<Value>) -> Self {

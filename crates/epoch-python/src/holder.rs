@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use epoch_client::{Acquire, Client, Error, ErrorKind, NewSession, PendingGrant, Scope, v1};
+use epoch_client::{Client, Error, ErrorKind, v1};
 use epoch_core::{Holder, Reason};
 
 use crate::sync::lock;
@@ -27,26 +27,26 @@ impl HolderName {
         }
     }
 
-    /// Opens a session under this name. `hold` builds the acquire for a given holder.
-    pub(crate) async fn open(
+    /// Opens a session under this name. `open` makes the call for a given holder.
+    pub(crate) async fn open<T, Opening: Future<Output = Result<T, Error>>>(
         &self,
         client: &Client,
-        hold: impl Fn(&Holder) -> Acquire<Scope, NewSession>,
-    ) -> Result<(PendingGrant, Holder), Error> {
+        open: impl Fn(Holder) -> Opening,
+    ) -> Result<T, Error> {
         let known = lock(&self.known).clone();
         if let Some(holder) = known {
-            match hold(&holder).open().await {
+            match open(holder).await {
                 // Look the principal up again: permissions were switched on, or the credential now
                 // has another principal.
                 Err(error)
                     if self.may_prefix && error.reason() == Some(Reason::PermissionDenied) => {}
-                opened => return Ok((opened?, holder)),
+                opened => return opened,
             }
         }
         let holder = self.ask(client).await?;
-        let pending = hold(&holder).open().await?;
-        *lock(&self.known) = Some(holder.clone());
-        Ok((pending, holder))
+        let opened = open(holder.clone()).await?;
+        *lock(&self.known) = Some(holder);
+        Ok(opened)
     }
 
     async fn ask(&self, client: &Client) -> Result<Holder, Error> {

@@ -2,12 +2,15 @@
 //!
 //! Because each grant has its own session, two `with` blocks of one process queue for a scope just
 //! as two processes do. Closing the session undoes both a wait and a grant, wherever the caller was
-//! interrupted.
+//! interrupted. A lease that resumes a detached grant shares that grant's session, and never closes
+//! it.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use epoch_client::{Error, Grant, OpenOptions, PendingGrant, Scope, Session};
+use epoch_client::{
+    Error, Grant, GrantHandle, GrantLoss, Loss, OpenOptions, PendingGrant, Scope, Session,
+};
 use epoch_core::{Holder, HolderKey, TaskAttempt};
 use pyo3::prelude::*;
 use tokio::time::timeout;
@@ -17,6 +20,7 @@ use crate::cluster::SharedNativeClient;
 use crate::error::ErrorDetail;
 use crate::per_process::PerProcess;
 use crate::runtime::Ticket;
+use crate::steps;
 
 /// How long an interrupted `with` block still waits for the answer to its request to open a
 /// session. That request may have acquired the scope, which should be free when the block ends.
@@ -46,9 +50,20 @@ pub(crate) struct NativeLease(PerProcess<(Arc<SharedNativeLease>, DropGuard)>);
 
 #[derive(Debug, Default)]
 struct SharedNativeLease {
-    grant: OnceLock<(Grant, Holder)>,
+    grant: OnceLock<Grant>,
+    /// The session of the attempt that has resumed the grant. Its loss ends this lease too.
+    step: OnceLock<Session>,
     key: Option<HolderKey>,
     ending: CancellationToken,
+    /// What happens to an acquired grant when the lease ends. By default, it is released.
+    fate: OnceLock<Fate>,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Fate {
+    Released,
+    Detached,
+    LeftToExpire,
 }
 
 #[pymethods]
@@ -66,18 +81,32 @@ impl NativeLease {
         Ok(Self(PerProcess::new((state, ends_when_dropped))))
     }
 
-    /// Cancels the wait, or releases the grant.
-    fn end(&self) -> Result<(), ErrorDetail> {
-        self.state()?.ending.cancel();
+    /// Cancels the wait, or ends this process's part in the grant. Only the first call counts.
+    fn end(&self, how: &str) -> Result<(), ErrorDetail> {
+        let state = self.state()?;
+        state.fate.get_or_init(|| match how {
+            "detach" => Fate::Detached,
+            "expire" => Fate::LeftToExpire,
+            _ => Fate::Released,
+        });
+        state.ending.cancel();
         Ok(())
+    }
+
+    fn handle(&self) -> Result<String, ErrorDetail> {
+        let handle = self.grant()?.handle();
+        Ok(handle.map_err(ErrorDetail::usage)?.to_string())
     }
 
     /// Raises if the grant is lost. Each call reads the clock, so it detects an expiry immediately
     /// after the process resumes from a SIGSTOP.
     fn check(&self) -> Result<(), ErrorDetail> {
         let grant = self.grant()?;
-        grant
-            .loss()
+        // After the loss of one, this lease closes the other. So `Closed` is never the cause.
+        let step = self.state()?.step.get().and_then(Session::loss);
+        let step = step.filter(|loss| *loss != Loss::Closed);
+        step.map(GrantLoss::Session)
+            .or_else(|| grant.loss())
             .map_or(Ok(()), |loss| Err(ErrorDetail::lost(grant, loss)))
     }
 
@@ -104,7 +133,7 @@ impl NativeLease {
     }
 
     fn holder(&self) -> Result<&str, ErrorDetail> {
-        Ok(self.granted()?.1.as_str())
+        Ok(self.grant()?.holder().as_str())
     }
 
     /// The grant's incarnation and epoch.
@@ -115,7 +144,7 @@ impl NativeLease {
 }
 
 impl NativeLease {
-    pub(crate) fn start(
+    pub(crate) fn acquire(
         &self,
         client: Arc<SharedNativeClient>,
         mut request: LeaseRequest,
@@ -134,33 +163,72 @@ impl NativeLease {
                 let opened = opening.as_mut().await;
                 is_opening = false;
                 is_unanswered = opened.as_ref().is_err_and(Error::outcome_unknown);
-                let (pending, holder) = opened?;
+                let pending = opened?;
                 session = Some(pending.session().clone());
-                Ok::<_, Error>((pending.granted().await?, holder))
+                pending.granted().await
             });
             match state.ending.run_until_cancelled(acquiring).await {
                 Some(Ok(grant)) => {
-                    let (grant, _) = state.grant.get_or_init(|| grant);
+                    let grant = state.grant.get_or_init(|| grant);
                     client.mailbox.post(granted, Ok(String::new()));
                     state.ending.run_until_cancelled(grant.lost()).await;
                 }
                 Some(Err(error)) => client.mailbox.post(granted, Err(error.into())),
-                None => {
-                    let given_up = ErrorDetail::usage("the client was closed during the wait");
-                    client.mailbox.post(granted, Err(given_up));
-                }
+                None => client.mailbox.post(granted, Err(closed_during_wait())),
             }
             client.mailbox.post(lost, Ok(String::new()));
-            if is_opening && let Ok(Ok((pending, _))) = timeout(OPEN_GRACE, opening).await {
+            if is_opening && let Ok(Ok(pending)) = timeout(OPEN_GRACE, opening).await {
                 session = Some(pending.session().clone());
             }
-            let result = match session {
-                Some(session) => close(session, request.open.ttl).await.map(|()| ""),
-                None if is_opening || is_unanswered => Ok("in doubt"),
-                None => Ok(""),
+            let result = match (session, state.grant.get().zip(state.fate.get())) {
+                (_, Some((grant, Fate::Detached))) => {
+                    steps::leave(grant, None).await;
+                    Ok("")
+                }
+                (_, Some((grant, Fate::LeftToExpire))) => {
+                    grant.session().leave_to_expire();
+                    Ok("")
+                }
+                (Some(session), _) => close(session, request.open.ttl).await.map(|()| ""),
+                (None, _) if is_opening || is_unanswered => Ok("in doubt"),
+                (None, _) => Ok(""),
             };
             let result = result.map(str::to_owned).map_err(ErrorDetail::from);
             client.mailbox.post(closed, result);
+        });
+        Ok(())
+    }
+
+    pub(crate) fn resume(
+        &self,
+        client: Arc<SharedNativeClient>,
+        handle: GrantHandle,
+        attempt: Option<TaskAttempt>,
+        Tickets(granted, lost, closed): Tickets,
+    ) -> Result<(), ErrorDetail> {
+        let state = Arc::clone(self.state()?);
+        client.runtime.clone().spawn(async move {
+            let resuming = Box::pin(steps::resume(&client, &handle, attempt.as_ref()));
+            let resumed = state.ending.run_until_cancelled(resuming).await;
+            match resumed.unwrap_or_else(|| Err(closed_during_wait())) {
+                Ok((grant, step)) => {
+                    let step = step.map(|session| state.step.get_or_init(|| session));
+                    let grant = state.grant.get_or_init(|| grant);
+                    client.mailbox.post(granted, Ok(String::new()));
+                    tokio::select! {
+                        () = state.ending.cancelled() => {}
+                        () = grant.lost() => {}
+                        () = step.unwrap_or(grant.session()).lost() => {}
+                    }
+                    client.mailbox.post(lost, Ok(String::new()));
+                    steps::leave(grant, step.cloned()).await;
+                }
+                Err(error) => {
+                    client.mailbox.post(granted, Err(error));
+                    client.mailbox.post(lost, Ok(String::new()));
+                }
+            }
+            client.mailbox.post(closed, Ok(String::new()));
         });
         Ok(())
     }
@@ -170,31 +238,28 @@ impl NativeLease {
     }
 
     pub(crate) fn grant(&self) -> Result<&Grant, ErrorDetail> {
-        Ok(&self.granted()?.0)
-    }
-
-    fn granted(&self) -> Result<&(Grant, Holder), ErrorDetail> {
         let grant = self.state()?.grant.get();
         grant.ok_or_else(|| ErrorDetail::usage("the scope is not granted yet"))
     }
 }
 
-async fn open(
-    client: &SharedNativeClient,
-    request: &LeaseRequest,
-) -> Result<(PendingGrant, Holder), Error> {
-    let hold = |holder: &Holder| {
+fn closed_during_wait() -> ErrorDetail {
+    ErrorDetail::usage("the client was closed during the wait")
+}
+
+async fn open(client: &SharedNativeClient, request: &LeaseRequest) -> Result<PendingGrant, Error> {
+    let hold = |holder: Holder| {
         let acquire = client
             .client
-            .hold(&request.scope, holder, request.open.clone())
+            .hold(&request.scope, &holder, request.open.clone())
             .wait(request.wait)
             .lock_delay(request.lock_delay)
             .metadata(request.metadata.as_str())
             .audience(&request.audience)
             .signatures(request.signatures);
         match request.attempt.clone() {
-            Some(attempt) => acquire.attempt(attempt),
-            None => acquire,
+            Some(attempt) => acquire.attempt(attempt).open(),
+            None => acquire.open(),
         }
     };
     client.holder.open(&client.client, hold).await

@@ -13,7 +13,7 @@
 //! | --- | --- |
 //! | Threads and forks | `runtime.rs` has the threads, and the mailbox for their results. `per_process.rs` keeps a forked child from its parent's values, and `sync.rs` has the locks. |
 //! | The client | `client.rs` wraps `epoch-client`. `cluster.rs` has its connection and the cluster's keys, and `holder.rs` the holder's name. |
-//! | A grant | `lease.rs`, from the acquire to the close. `attempt.rs` parses its task and attempt. |
+//! | A grant | `lease.rs`, from the acquire to the close. `attempt.rs` parses its task and attempt, and `steps.rs` resumes a detached grant. |
 //! | Guards | `certificate.rs` decides for the SQLite guard. `objects.rs` guards buckets and folders, and `transfer.rs` streams their content. |
 //! | Records | `records.rs` |
 //! | Errors | `error.rs` |
@@ -33,7 +33,9 @@
 //! | Records | Reading, listing and writing them (`_records.py`). |
 //! | Objects | A bucket or folder (`_objects/store.py`), a holder's objects (`_objects/granted.py`), and their content (`_objects/transfer.py`). |
 //! | Gateways | HTTP (`_gateway/http.py`, `_gateway/http_clients.py`), MCP (`_gateway/mcp.py`, `_gateway/tools.py`), and one file for each agent framework, such as `_gateway/langchain.py`. `_guesses.py` guesses which tool call is a retry. |
-//! | Job systems | A task's attempt, and the block that sets it (`_attempt.py`). The plugin for Temporal's workers (`temporal.py`). |
+//! | Job systems | A task's attempt, and the block that sets it (`_attempt.py`). |
+//! | Temporal's activities | The plugin (`temporal/__init__.py`), an activity's attempt and its report (`temporal/_activity.py`), its number (`temporal/_attempts.py`), its deadline (`temporal/_limit.py`), and whether the server waits for it (`temporal/_server.py`). |
+//! | Temporal's workflows | The block in workflow code (`temporal/_workflow.py`), its activities (`temporal/_grant_activities.py`), the steps under it (`temporal/_steps.py`), and what they exchange (`temporal/_wire.py`). |
 //! | LangGraph | The checkpointers (`langgraph.py`, `_checkpoints.py`). |
 //! | Waiting | Results from the native part (`_calls.py`, `_reply.py`); threads and gevent (`_threads.py`). |
 //! | Errors | Exceptions for reasons (`_errors.py`), and checks of other libraries' versions (`_supported.py`). |
@@ -53,6 +55,7 @@ mod objects;
 mod per_process;
 mod records;
 mod runtime;
+mod steps;
 mod sync;
 mod transfer;
 
@@ -71,6 +74,12 @@ fn parse_duration(name: &str, text: &str) -> Result<f64, ErrorDetail> {
     duration
         .map(|duration| duration.as_secs_f64())
         .map_err(|error| ErrorDetail::usage(format!("{name}={text:?} is not a duration: {error}")))
+}
+
+/// Reads the clock of leases, in seconds. It runs during suspend, and all processes share it.
+#[pyfunction]
+fn lease_clock() -> f64 {
+    epoch_clock::boot().as_secs_f64()
 }
 
 #[pyfunction]
@@ -108,6 +117,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(parse_duration, module)?)?;
     module.add_function(wrap_pyfunction!(attempt::check_attempt, module)?)?;
     module.add_function(wrap_pyfunction!(attempt::task_intent, module)?)?;
+    module.add_function(wrap_pyfunction!(lease_clock, module)?)?;
+    module.add_function(wrap_pyfunction!(steps::parse_handle, module)?)?;
     module.add_function(wrap_pyfunction!(check_scope, module)?)?;
     module.add_function(wrap_pyfunction!(check_intent, module)?)?;
     module.add_function(wrap_pyfunction!(check_prefix, module)?)?;

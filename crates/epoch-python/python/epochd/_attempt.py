@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Callable
+from typing import Callable, Protocol
 
 from . import _native, _settings
 from ._calls import awaitable, can_wait
@@ -27,10 +27,20 @@ _ambient: ContextVar[Attempt | None] = ContextVar("epochd.attempt", default=None
 _running: dict[tuple[str, int], Attempt] = {}
 
 
+class Limit(Protocol):
+    """Says when a job system gives an attempt up. Any thread may call it."""
+
+    #: The attempt's deadline, in seconds of the lease clock.
+    deadline: float
+
+    def reason(self) -> str | None:
+        """Returns why the job system has given the attempt up, or None if it has not."""
+
+
 class Attempt:
     """The state that all grants of one job attempt share in this process."""
 
-    def __init__(self, task: object, number: object) -> None:
+    def __init__(self, task: object, number: object, limit: Limit | None = None) -> None:
         self.task = _settings.text("task", task)
         self.number = _number(number)
         with translated():
@@ -41,6 +51,9 @@ class Attempt:
         #: If the last call of `ask` could not find out whether this attempt was replaced, this is
         #: the error that it got.
         self.doubt: BaseException | None = None
+        self.limit = limit
+        #: Why the job system has given this attempt up, once `review` has found that out.
+        self.given_up: str | None = None
         self._clusters: list[Cluster] = []
         self._guesses: dict[tuple[str, str], Guesses] = {}
         self._has_ended = False
@@ -83,6 +96,12 @@ class Attempt:
         for abandon in self._held.copy():
             abandon()
 
+    def review(self) -> str | None:
+        """Updates and returns `given_up`. It reads the clock, so it is correct after a pause."""
+        if self.given_up is None and self.limit is not None:
+            self.given_up = self.limit.reason()
+        return self.given_up
+
     def watch(self, abandon: Callable[[], None]) -> None:
         self._held.add(abandon)
         if self._is_abandoned:
@@ -94,7 +113,7 @@ class Attempt:
     def begin_grant(self, cluster: Cluster) -> None:
         """Adds `cluster` to the clusters that `ask` will query.
 
-        Raises instead if the attempt was replaced or has ended.
+        Raises instead if the attempt was replaced, was given up or has ended.
         """
         if self.replaced_by is not None:
             raise self.replacement(None)
@@ -107,6 +126,8 @@ class Attempt:
                 "it in the job. If it serves other jobs, start it outside, or give this grant "
                 "their task= and attempt="
             )
+        if reason := self.review():
+            raise GrantLost(f"{self} gets no grant, because {reason}; stop")
         if not any(cluster.is_like(known) for known in self._clusters):
             self._clusters.append(cluster)
 
@@ -245,6 +266,7 @@ def attempt_of_grant(own: Attempt | None, of_client: Attempt | None) -> Attempt 
         # `begin_grant` raises an error.
         if ambient._is_abandoned:
             given = ambient
+        given.limit = ambient.limit
     return _running.get(given.key, given)
 
 

@@ -9,6 +9,7 @@ from contextvars import ContextVar
 
 from . import _native, _settings
 from ._attempt import Attempt, attempt_of_grant, given_attempt
+from ._calls import awaitable
 from ._cluster import Cluster
 from ._errors import UsageError, translated
 from ._hold import Hold
@@ -16,9 +17,7 @@ from ._lease import Lease, leases_of, release, release_async, wait_for_all, wait
 from ._records import ClientRecords
 from ._session import RELEASE_SECONDS, undos_of
 from ._settings import Duration, GrantArguments, Path, Settings, seconds, text
-
-#: Each signature comes from a voter, and a cluster has at most this many voters.
-_SIGNATURES_MAX = 9
+from ._threads import is_in_workflow_sandbox, refuse_workflow_code
 
 #: The clients whose `with` blocks enclose the caller, the innermost last.
 _entered: ContextVar[tuple[Client, ...]] = ContextVar("epochd.clients", default=())
@@ -74,7 +73,9 @@ def connect(
     client = Client(
         Cluster(settings, schema), seconds("ttl", ttl, least=1), given_attempt(task, attempt)
     )
-    _connected.add(client)
+    # The sandbox's copies of a module's client must not make `ambient_client` ambiguous.
+    if not is_in_workflow_sandbox():
+        _connected.add(client)
     return client
 
 
@@ -147,15 +148,46 @@ class Client(ClientRecords):
             lock_delay=seconds("lock_delay", lock_delay),
             metadata=text("metadata", metadata),
             audience=_settings.texts("audience", audience),
-            signatures=_settings.whole("signatures", signatures, 1, _SIGNATURES_MAX),
+            signatures=_settings.signatures(signatures),
             proof=bool(proof),
         )
-        given = given_attempt(task, attempt)
+        return self._hold(arguments, given_attempt(task, attempt), barriers)
 
-        def new_lease() -> Lease:
-            return Lease(self._open_cluster(), arguments, attempt_of_grant(given, self._attempt))
+    def resume(
+        self,
+        handle: str,
+        *,
+        barriers: Iterable[object] = (),
+        task: str | None = None,
+        attempt: int | str | None = None,
+    ) -> Hold:
+        """Continues a grant that `Grant.detach` has left held, for a `with` or `async with` block.
 
-        return Hold(new_lease, _targets(barriers))
+        The block gets the same epoch and a fresh certificate. The grant is renewed while the block
+        runs, and stays held afterwards, however the block ends. Several blocks may resume it at
+        once. If the grant has ended, the block raises `GrantLost`, and acquires nothing.
+
+        `task` and `attempt` name this step, and have the same defaults as in `grant`. A higher
+        attempt of the step takes the grant from this block, but not from other steps. All attempts
+        share the epoch, so `Grant.admit` and `Grant.transaction` ask the cluster for a higher one.
+        """
+        handle = _settings.handle(handle)
+        with translated():
+            arguments = GrantArguments(*_native.parse_handle(handle), handle=handle)
+        return self._hold(arguments, given_attempt(task, attempt), barriers)
+
+    def release(self, handle: str) -> bool:
+        """Releases a grant that `Grant.detach` has left held. Blocks that have resumed it lose it.
+
+        Returns False if its session had already ended, or belongs to another principal.
+        """
+        return bool(self._open_cluster().release(handle).result())
+
+    async def arelease(self, handle: str) -> bool:
+        """Does what `release` does, without blocking the event loop."""
+        released = self._open_cluster().release(handle)
+        await awaitable(released)
+        return bool(released.result())
 
     def close(self) -> None:
         """Releases every scope of this client, as if its block had ended.
@@ -186,7 +218,21 @@ class Client(ClientRecords):
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
+    def _hold(self, arguments: GrantArguments, given: Attempt | None, barriers: object) -> Hold:
+        def new_lease() -> Lease:
+            return Lease(self._open_cluster(), arguments, attempt_of_grant(given, self._attempt))
+
+        return Hold(new_lease, barrier_targets(barriers))
+
+    async def _reissue(
+        self, handle: str, request_id: int, lock_delay_ms: int, metadata: str
+    ) -> str:
+        reissued = self._open_cluster().reissue(handle, request_id, lock_delay_ms, metadata)
+        await awaitable(reissued)
+        return reissued.result()
+
     def _open_cluster(self) -> Cluster:
+        refuse_workflow_code()
         if self._cluster is None:
             raise UsageError("the client is closed; call epochd.connect() again")
         return self._cluster
@@ -198,7 +244,7 @@ class Client(ClientRecords):
         return [] if cluster is None else leases_of(cluster)
 
 
-def _targets(barriers: object) -> list[object]:
+def barrier_targets(barriers: object) -> list[object]:
     # Refuse a bare connection or Session. A SQLAlchemy Session is iterable, so it would pass for a
     # list, usually an empty one, and no barrier would be raised.
     is_one = isinstance(barriers, (str, bytes)) or hasattr(barriers, "execute")

@@ -8,7 +8,7 @@ import socket
 import weakref
 from concurrent.futures import Future
 
-from . import _native
+from . import _native, _settings
 from ._calls import Calls, calls
 from ._errors import translated
 from ._reply import Reply
@@ -60,6 +60,20 @@ class Cluster:
         with translated():
             self.native.replaced_by(task, number, ticket)
         return higher
+
+    def release(self, handle: str) -> Reply:
+        """Closes a detached grant's session. The reply is empty if the session did not exist."""
+        ticket, released = calls().expect()
+        with translated():
+            self.native.release(_settings.handle(handle), ticket)
+        return released
+
+    def reissue(self, handle: str, request_id: int, lock_delay_ms: int, metadata: str) -> Reply:
+        """Moves a detached grant to the next epoch. The reply is the new handle."""
+        ticket, reissued = calls().expect()
+        with translated():
+            self.native.reissue(handle, (request_id, lock_delay_ms, metadata), ticket)
+        return reissued
 
     def verify(self, certificate: str, now_ms: int) -> _native.Certificate:
         with translated():

@@ -100,6 +100,15 @@ class Grant(GrantRecords):
         """Reports progress. A grant with a `stall_limit` is renewed only while this is called."""
         self._lease.progress()
 
+    def detach(self) -> str:
+        """Leaves the scope held after this block, and returns the handle for `Client.resume`.
+
+        The next step must resume the grant within its `ttl`, and the last one passes the handle to
+        `Client.release`. If this block raises, it releases the scope after all. A grant with a
+        `stall_limit` or a `proof` cannot be detached.
+        """
+        return self._lease.detach()
+
     def task_intent(self, step: str = "") -> str:
         """Returns an intent id that all attempts of the task share, so a retry repeats no effect.
 

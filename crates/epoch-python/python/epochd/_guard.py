@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterator
 from contextlib import (
@@ -12,6 +13,7 @@ from contextlib import (
     suppress,
 )
 
+from . import _native
 from ._drivers import Driver, diagnose, is_disconnect
 from ._errors import Error, GrantLost, Refused, UsageError
 from ._lease import Lease, log
@@ -56,7 +58,7 @@ class Guard(ABC):
     async def admit(self, write: Write) -> Admission:
         await self._require_transaction()
         async with self._all_or_nothing(write):
-            admission = await self._admit(write)
+            admission = await self._admit_newest(write)
             if (is_open := await self.driver.watch()) is not None:
                 has_failed = await self.driver.watch_failure(is_open)
                 connection_id = await self.driver.connection_id()
@@ -127,7 +129,7 @@ class Guard(ABC):
     async def _admit_block(self, write: Write, after_block: ExitStack) -> Admission:
         await self._require_transaction()
         async with self._all_or_nothing(write):
-            admission = await self._admit(write)
+            admission = await self._admit_newest(write)
             is_open = await self.driver.watch() or (lambda: True)
             connection_id = await self.driver.connection_id()
             admitted = Admitted(connection_id, self.identity, is_open, is_block=True)
@@ -135,6 +137,27 @@ class Guard(ABC):
             await self._keep_for(admitted)
             await self.driver.reload()
         return admission
+
+    async def _admit_newest(self, write: Write) -> Admission:
+        """Admits the write. In a step, marks the grant as lost if a higher attempt has begun.
+
+        A step's attempts share an epoch, so the fence cannot stop a late one. The cluster is asked
+        while this transaction has the fence's lock, so a higher attempt can only write after it.
+        """
+        attempt = self.lease.attempt if self.lease.is_step else None
+        if attempt and attempt.limit and math.isfinite(attempt.limit.deadline):
+            await self._limit_idle_time(attempt.limit.deadline - _native.lease_clock())
+        admission = await self._admit(write)
+        if attempt is not None:
+            asking = self.lease.cluster.replaced_by(attempt.task, attempt.number)
+            if higher := await self.driver.result(asking):
+                attempt.replaced_by = int(higher)
+                self.lease.lose(attempt.replacement(None))
+        return admission
+
+    async def _limit_idle_time(self, seconds: float) -> None:
+        """Makes the database end the open transaction if it stays idle for longer than this."""
+        return
 
     async def _keep_for(self, admitted: Admitted) -> None:
         """Keeps the scope until this transaction ends, even if the grant's block ends first.

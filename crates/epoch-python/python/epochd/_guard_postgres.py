@@ -71,6 +71,13 @@ _FAIL_AT_COMMIT = (
 _HAS_WRITTEN = """SELECT pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL
     OR EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = 'epochd_refused')"""
 
+# Lowers the time-out for this transaction only. A setting of 0 means no time-out.
+_LIMIT_IDLE_TIME = """SELECT pg_catalog.set_config(name, CAST(CAST(:ms AS integer) AS text), true)
+    FROM (VALUES ('idle_in_transaction_session_timeout')) AS setting (name)
+    WHERE pg_catalog.date_part('epoch', CAST(pg_catalog.current_setting(name) AS interval)) * 1000
+        NOT BETWEEN 1 AND CAST(:ms AS integer)"""
+_TIMEOUT_MS_MAX = 2**31 - 1
+
 #: The messages of `NotReady`. The SQLSTATE of the failed call to the guard selects the message.
 _NOT_INSTALLED = "the guard is not installed in schema {schema}; run `epochctl guard install`"
 _CAUSES = {
@@ -120,6 +127,13 @@ class PostgresGuard(Guard):
             digest=None if write.intent is None else write.digest,
         )
         return Admission(replayed, revision, None if outcome is None else bytes(outcome))
+
+    async def _limit_idle_time(self, seconds: float) -> None:
+        # The guard ends a stalled transaction only for a higher epoch. Without this limit, a paused
+        # attempt would keep the fence locked against its own retry. The extra second lets a worker
+        # that is merely late roll back by itself.
+        ms = min(int((max(seconds, 0) + 1) * 1000), _TIMEOUT_MS_MAX)
+        await self.driver.row(_LIMIT_IDLE_TIME, {"ms": ms})
 
     async def _finish(self, intent: str, outcome: bytes) -> None:
         await self._call(_FINISH, scope=self.lease.arguments.scope, intent=intent, outcome=outcome)

@@ -49,10 +49,10 @@ def _marks_statement(method: Method) -> Method:
 
 
 class Hold:
-    """The result of `Client.grant`. `with` or `async with` acquires and releases the scope.
+    """The result of `Client.grant` or `Client.resume`, for `with` or `async with`.
 
-    Ctrl-C releases the scope too. Under an `ExitStack`, that release can be delayed until the
-    `Grant` object is freed.
+    Ctrl-C ends the grant as the block's end does. Under an `ExitStack`, that can be delayed
+    until the `Grant` object is freed.
     """
 
     def __init__(self, new_lease: Callable[[], Lease], barriers: Sequence[object] = ()) -> None:
@@ -192,6 +192,8 @@ def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
         # A successor may have terminated the connection before this worker noticed the loss, so
         # check with the cluster.
         lease.doubt()
+    if loss is None and error is None:
+        lease.succeed()
     lease.end()
     return loss
 

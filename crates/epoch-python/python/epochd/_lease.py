@@ -38,6 +38,8 @@ from ._transactions import TransactionIdentity, Transactions
 #: If a call was started inside a SQLite transaction that another task or thread may end, the call
 #: waits this long for that transaction. The wait is bounded because a deadlock cannot be detected.
 _NESTED_WAIT_SECONDS = 10.0
+#: How often a lease checks whether the job system has given its attempt up.
+_LIMIT_POLL_MS = 100
 
 #: The leases of this process that have started, and whose scope has not yet been released or kept
 #: for an open transaction.
@@ -74,8 +76,7 @@ class Lease:
         #: HTTP requests get a generated intent id only if the grant has a task.
         self.request_guesses = attempt.guesses("post", arguments.scope) if attempt else None
         self.commits = Commits()
-        #: The error to raise if the job's attempt has ended while this block still runs.
-        self.outlived: GrantLost | None = None
+        self._outlived: GrantLost | None = None
         self.granted = Reply()
         #: This reply is settled when the cluster has ended the grant, or the lease has ended.
         self.lost = Reply()
@@ -85,7 +86,7 @@ class Lease:
         self.released = Reply()
         self._process_id = os.getpid()
         self._is_ended = self._is_in_doubt = self._has_left = self._was_kept = False
-        self._has_session = False
+        self._has_session = self._detaches = False
 
     def tripwire(self) -> _native.Tripwire:
         """Returns an object that ends this lease when it is freed.
@@ -112,6 +113,28 @@ class Lease:
     def is_abandoned(self) -> bool:
         """Whether the block is gone without a call of `end`."""
         return self._tripwire() is None and not self._is_ended
+
+    @property
+    def outlived(self) -> GrantLost | None:
+        """The error to raise if the job's attempt has ended, or was given up, during this block."""
+        attempt, is_over = self.attempt, self._has_session and self._session.is_ended
+        if self._outlived or is_over or self.is_inherited or not attempt or not attempt.review():
+            return self._outlived
+        error = GrantLost(
+            f"the grant of {self.arguments.scope!r} has ended with {attempt}, because "
+            f"{attempt.given_up}; stop"
+        )
+        if self.granted.done() and self.granted.exception() is None:
+            self._lose_with_attempt(error)
+        else:
+            self._outlived = error
+            self.granted.settle(error)
+        return self._outlived
+
+    @property
+    def is_step(self) -> bool:
+        """Whether this block is one attempt of a step. All those attempts share the epoch."""
+        return self.arguments.handle is not None and self.attempt is not None
 
     def require_granted(self) -> None:
         """Waits for the scope, and raises if it was not granted."""
@@ -155,12 +178,27 @@ class Lease:
         """
         if self._is_ended or self.is_inherited:
             return
-        self.outlived = self.real_loss() or GrantLost(
-            f"the grant of {self.arguments.scope!r} has outlived {self.attempt}; wait for its "
-            "thread or asyncio task in the job"
+        self._lose_with_attempt(
+            GrantLost(
+                f"the grant of {self.arguments.scope!r} has outlived {self.attempt}; wait for its "
+                "thread or asyncio task in the job"
+            )
         )
-        self.lose(self.outlived)
+
+    def _lose_with_attempt(self, error: GrantLost) -> None:
+        self._outlived = self._session.loss() or error
+        self.lose(self._outlived)
         self.lost.settle()
+
+    def _poll_limit(self) -> None:
+        """Ends the session once the attempt is given up, because its block may hang forever."""
+        assert self.attempt is not None
+        if self._session.is_ended:
+            return
+        if self.attempt.review() and self.outlived:
+            self._session.end(is_working=True)
+        else:
+            calls().post(self._poll_limit, _LIMIT_POLL_MS)
 
     @property
     def barriers(self) -> list[object]:
@@ -202,6 +240,18 @@ class Lease:
         now_s, unique = int(time.time()), os.urandom(16).hex()
         with translated():
             return self._session.native.proof(method, url, certificate, now_s, unique)
+
+    def detach(self) -> str:
+        """Returns the grant's handle, and makes a successful block leave the scope held."""
+        self.check()
+        with translated():
+            handle = self._session.native.handle()
+        self._detaches = True
+        return handle
+
+    def succeed(self) -> None:
+        """Records that the block has ended without an error. Call it before `end`."""
+        self._session.is_detached |= self._detaches
 
     def certify(self) -> Future[str]:
         return self._session.certify()
@@ -268,17 +318,21 @@ class Lease:
 
     def loss(self) -> GrantLost | None:
         """Returns the error for a lost or released grant, or None while the grant is held."""
-        loss = self._session.loss()
+        loss = self.real_loss()
         if loss is None and (self._is_ended or self.is_abandoned or self._session.is_ended):
             return GrantLost(
                 f"the grant of {self.arguments.scope!r} was released when its block ended or its "
                 "client was closed; take a new grant"
+                if not self._session.is_detached
+                else f"the block that had the grant of {self.arguments.scope!r} has ended, or its "
+                "client was closed; resume the grant's handle"
             )
         return loss
 
     def real_loss(self) -> GrantLost | None:
         """Returns the error for a lost grant. Unlike `loss`, returns None for a released one."""
-        return self._session.loss()
+        outlived = self.outlived
+        return self._session.loss() or outlived
 
     def commit_veto(self) -> GrantLost | None:
         """Returns the error that the commit of an admitted transaction must raise, or None.
@@ -314,12 +368,15 @@ class Lease:
         for session in sessions:
             session.review()
             is_callers = session.caller == caller and session.is_kept_for(self.cluster)
-            if is_callers and not self._has_left and not self._is_other_attempt(session):
+            is_wanted = not self._has_left and self.arguments.handle is None
+            if is_callers and is_wanted and not self._is_other_attempt(session):
                 self._take_over(session)
                 return
         turn = Reply()
         turn.then(functools.partial(self._acquire, caller, is_exit_handler))
-        when_closed([session for session in sessions if session.is_ended], turn.settle)
+        # A resume acquires nothing, so no release can be in its way.
+        closing = [each for each in sessions if each.is_ended and self.arguments.handle is None]
+        when_closed(closing, turn.settle)
         if not turn.done():
             calls().post(turn.settle, int(RELEASE_SECONDS * 1000))
 
@@ -358,6 +415,8 @@ class Lease:
         self._session, self._has_session = session, True
         session.granted.then(lambda: self.granted.settle(session.granted.exception() or ""))
         session.lost.then(self._announce_loss)
+        if self.attempt is not None and self.attempt.limit is not None:
+            calls().post(self._poll_limit, _LIMIT_POLL_MS)
 
     def _announce_loss(self) -> None:
         self.over.settle()

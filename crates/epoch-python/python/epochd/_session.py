@@ -60,6 +60,8 @@ class Session:
         self.cause: GrantLost | None = None
         self.kept_since: float | None = None
         self.is_ended = False
+        #: Whether the scope stays held for a later step when this session ends here.
+        self.is_detached = arguments.handle is not None
         #: Set by `epochd.testing` to hide a loss from the block, so that only a guard's refusal
         #: reveals it.
         self.is_unaware = False
@@ -122,7 +124,8 @@ class Session:
             _watch_child_exit()
 
     def is_kept_for(self, cluster: Cluster) -> bool:
-        return self.kept_since is not None and self.cluster.is_like(cluster)
+        is_kept = self.kept_since is not None and not self.is_detached
+        return is_kept and self.cluster.is_like(cluster)
 
     def hurry(self) -> None:
         """Polls at once if the session is kept, because one of its transactions is ending."""
@@ -141,13 +144,18 @@ class Session:
         if loss is not None or not self.transactions.any_open():
             self.end()
 
-    def end(self) -> None:
-        """Cancels the wait, or releases the grant."""
+    def end(self, *, is_working: bool = False) -> None:
+        """Cancels the wait, or releases the grant unless it is detached.
+
+        If the block's work may go on, a grant with a lock delay is left to expire instead, because
+        a release would skip the delay.
+        """
         if self.granted.done() and self.granted.exception() is None:
             self._loss_at_end = self.loss()
         self.is_ended, self.kept_since = True, None
         self.transactions, self.barriers = Transactions(), []
-        self.native.end()
+        expires = is_working and self.arguments.lock_delay > 0
+        self.native.end("detach" if self.is_detached else "expire" if expires else "release")
 
     def _pass_notice_on(self) -> None:
         if not self.is_unaware:

@@ -20,6 +20,8 @@ ENDPOINTS_DEFAULT = "127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602"
 _SECONDS_MAX = 24 * 3600
 #: How much of a PEM file is read. No certificate chain or set of CAs is this large.
 _FILE_BYTES_MAX = 1 << 20
+#: Each signature comes from a voter, and a cluster has at most this many voters.
+_SIGNATURES_MAX = 9
 
 
 @dataclass(frozen=True)
@@ -48,19 +50,21 @@ class Settings:
 
 @dataclass(frozen=True)
 class GrantArguments:
-    """The arguments of `Client.grant`. Durations are seconds."""
+    """The arguments of `Client.grant` or `Client.resume`. Durations are seconds."""
 
     scope: str
-    ttl: float
-    wait: float
-    stall_limit: float | None
-    lock_delay: float
-    metadata: str
     audience: list[str]
     signatures: int
-    proof: bool
+    ttl: float = 0
+    wait: float = 0
+    stall_limit: float | None = None
+    lock_delay: float = 0
+    metadata: str = ""
+    proof: bool = False
     task: str | None = None
     attempt: int | None = None
+    #: The handle of a grant to resume. The terms that it was acquired with then apply.
+    handle: str | None = field(default=None, repr=False)
 
 
 def seconds(name: str, value: Duration, least: float = 0, days_max: int = 1) -> float:
@@ -110,6 +114,20 @@ def scope(value: object) -> str:
     with translated():
         _native.check_scope(checked)
     return checked
+
+
+def signatures(value: object) -> int:
+    return whole("signatures", value, 1, _SIGNATURES_MAX)
+
+
+def handle(value: object) -> str:
+    """Like `text`, but no error shows the value, because a handle contains the session's id."""
+    if not isinstance(value, str):
+        raise UsageError(
+            f"handle must be the str that Grant.detach() has returned, not {type(value).__name__}"
+        )
+    # A lone surrogate becomes "?", which the handle's parser refuses.
+    return value.encode(errors="replace").decode()
 
 
 def endpoints(given: str | Iterable[str] | None) -> list[str]:

@@ -40,6 +40,27 @@ def refuse_eventlet() -> None:
         )
 
 
+def refuse_workflow_code() -> None:
+    """Raises in a Temporal workflow, whose event loop would never see the cluster's answer."""
+    if (workflow := _temporal_workflow()) and workflow.in_workflow():
+        raise UsageError(
+            "workflow code must not call the cluster, because Temporal replays it; use `async with "
+            "epochd.temporal.workflow_grant(scope):` there, or make this call in an activity"
+        )
+
+
+def is_in_workflow_sandbox() -> bool:
+    """Whether Temporal is running a copy of the caller's module, as it does for each workflow."""
+    return bool((workflow := _temporal_workflow()) and workflow.unsafe.in_sandbox())
+
+
+def _temporal_workflow() -> Any:
+    """Returns the module `temporalio.workflow` if the program has imported it, else None."""
+    # The package gets this attribute only when the import has finished.
+    workflow = getattr(sys.modules.get("temporalio"), "workflow", None)
+    return workflow if hasattr(workflow, "in_workflow") else None
+
+
 def _unpatched(name: str) -> Any:
     gevent = _gevent()
     return gevent.monkey.get_original("_thread", name) if gevent else getattr(_thread, name)
