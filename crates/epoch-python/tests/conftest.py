@@ -13,6 +13,7 @@ from typing import Any
 import psycopg
 import pytest
 from databases import POOLED, POSTGRES, SQLITE, Database
+from job_site import Site
 from stage import Stage
 from support import Workers
 
@@ -110,6 +111,16 @@ def workers() -> Iterator[Workers]:
     started = Workers()
     yield started
     started.kill()
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    """Starts Temporal, a cluster and a guarded database for one module of `jobs/`."""
+    with Site(tmp_path_factory.mktemp("temporal")) as started:
+        started.start_temporal()
+        started.start_cluster(3)
+        started.start_database()
+        yield started
 
 
 @pytest.fixture

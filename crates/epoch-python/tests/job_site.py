@@ -20,9 +20,11 @@ from support import PATIENCE, epochctl, until
 
 import epochd
 
-#: The tables have no primary key, so that a duplicate effect shows as a second row.
+#: `report` and `job` have no primary key, so that a duplicate effect shows as a second row.
 _TABLES = """CREATE TABLE report (id text, body text); CREATE TABLE job (id text, body text);
-    GRANT SELECT, INSERT ON report, job TO app;
+    CREATE TABLE counter (id text PRIMARY KEY, value bigint);
+    GRANT SELECT, INSERT ON report, job TO app; GRANT SELECT, INSERT, UPDATE ON counter TO app;
+    SELECT epoch_guard.protect('counter', 'counters/{id}');
     SELECT epoch_guard.protect('report', 'reports/{id}'), epoch_guard.protect('job', 'jobs/{id}')"""
 _TEMPORAL_SETTINGS = [
     "activity.enableStandalone=true",

@@ -36,15 +36,6 @@ Steered = Callable[[str], Any]
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with Site(tmp_path_factory.mktemp("temporal")) as site:
-        site.start_temporal()
-        site.start_cluster(3)
-        site.start_database()
-        yield site
-
-
-@pytest.fixture(scope="module")
 def temporal(site: Site) -> Temporal:
     return Temporal(site)
 

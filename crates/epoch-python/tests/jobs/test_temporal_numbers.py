@@ -20,6 +20,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.testing import ActivityEnvironment
 
 from epochd.temporal import attempt_of
+from epochd.temporal._attempts import attempt_of_run
 
 started: SimpleQueue[activity.Info] = SimpleQueue()
 
@@ -45,6 +46,7 @@ class Started:
         named = attempt_of(info)
         assert named is not None
         self.task, self.number = named
+        self.scheduled = info.current_attempt_scheduled_time
         self._temporal = temporal
         self._handle = temporal.client.get_async_activity_handle(task_token=info.task_token)
 
@@ -104,6 +106,24 @@ def test_the_number_rises_if_options_change_after_a_time_out(temporal: Temporal)
 
 
 @pytest.mark.slow
+def test_the_number_rises_if_a_retry_is_dated_from_an_earlier_failure(temporal: Temporal) -> None:
+    run = Run(temporal, Plan(QUEUE))
+    attempts = [Started(temporal).fail()]
+    run.pause()
+    run.unpause()
+    attempts.append(Started(temporal))
+    run.time_out(QUEUE)
+    run.unpause()
+    attempts.append(Started(temporal))
+    run.exceed_limit()
+    run.lift_limit()
+    run.retry()
+    attempts.append(Started(temporal).complete())
+    assert attempts[3].scheduled < attempts[2].scheduled, "Temporal no longer dates it back"
+    require_rising(attempts, [1, 2, 3, 4])
+
+
+@pytest.mark.slow
 def test_a_standalone_activity_is_a_task(temporal: Temporal) -> None:
     temporal.wait(
         temporal.client.start_activity(
@@ -133,12 +153,17 @@ def test_the_task_and_the_number_never_change() -> None:
         activity_id="1",
         attempt=2,
         scheduled_time=first,
-        current_attempt_scheduled_time=first + timedelta(seconds=31.2492),
+        current_attempt_scheduled_time=first + timedelta(seconds=30),
+        started_time=first + timedelta(seconds=31.2492),
     )
     task = "temporal/default/r/{}/1700000000000".format
     assert attempt_of(info) == (task(1), 31_250_002)
     assert attempt_of(replace(info, attempt=5000)) == (task(1), 31_250_999)
-    assert attempt_of(replace(info, current_attempt_scheduled_time=first - NEVER)) == (task(1), 2)
+    assert attempt_of(replace(info, attempt=1)) == (task(1), 31_250_001)
+    very_first = replace(info, attempt=1, current_attempt_scheduled_time=first)
+    assert attempt_of(very_first) == (task(1), 1)
+    of_run = attempt_of_run(replace(very_first, workflow_id="w"), "a/b")
+    assert of_run == ("temporal-run/default/w/a/b", 1_700_000_000_000_001)
     assert attempt_of(replace(info, is_local=True)) is None
     for odd in ("a\nb", "é" * 129):
         hashed = f"sha256-{sha256(odd.encode()).hexdigest()[:32]}"

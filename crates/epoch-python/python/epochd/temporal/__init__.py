@@ -1,0 +1,94 @@
+"""Fences Temporal's activities and workflows.
+
+    Worker(client, task_queue="reports", activities=[write], plugins=[EpochdPlugin()])
+
+With the plugin, the retry of an activity replaces the attempt before it, and an activity that
+Temporal has given up loses its grants. `workflow_grant` holds a scope across the activities of a
+workflow.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+
+try:
+    from temporalio import worker
+    from temporalio.plugin import SimplePlugin
+    from temporalio.worker.workflow_sandbox import SandboxedWorkflowRunner
+except ImportError as error:
+    raise ImportError(f"{error}; epochd.temporal needs the package's extra [temporal]") from error
+
+from .._client import Client, barrier_targets
+from ._activity import ActivityInbound
+from ._attempts import attempt_of
+from ._grant_activities import Barriers, GrantActivities
+from ._workflow import WorkflowInbound, workflow_grant
+
+__all__ = ["EpochdPlugin", "attempt_of", "workflow_grant"]
+
+
+class EpochdPlugin(SimplePlugin):
+    """Assigns each activity's grants to its attempt, and serves `workflow_grant`.
+
+    Put the plugin in a worker's or client's `plugins`. It intercepts async activities, and
+    activities in thread or process pools. It also passes this package through the workflow sandbox.
+    Work that continues after `raise_complete_async()` must pass the result of `attempt_of` to its
+    new grants.
+
+    `client` and `barriers` are for `workflow_grant`. `client` defaults to the process's only open
+    client, or else to `epochd.connect()`; a process pool always uses that default. `barriers` are
+    the resources that the workflows write to, as for `Client.grant`, or a function that returns
+    them for a scope.
+    """
+
+    def __init__(self, *, client: Client | None = None, barriers: Barriers | None = None) -> None:
+        super().__init__("epochd", interceptors=[_Interceptor()], workflow_runner=_passed_through)
+        self._client = client
+        is_list = barriers is not None and not callable(barriers)
+        self._barriers = barrier_targets(barriers) if is_list else barriers
+
+    def configure_worker(self, config: worker.WorkerConfig) -> worker.WorkerConfig:
+        """Adds the interceptor and the activities of `workflow_grant` to a worker."""
+        config = super().configure_worker(config)
+        # If both the client and the worker have a plugin, the worker's comes last, and wins.
+        others = [each for each in config["interceptors"] if not isinstance(each, _Interceptor)]
+        config["interceptors"] = [*others, _Interceptor(config, self._client)]
+        activities = [each for each in config["activities"] if not GrantActivities.includes(each)]
+        # A worker without activities must not begin to poll for them: it would fail those that
+        # belong to the task queue's other workers.
+        if activities or self._barriers is not None:
+            own = GrantActivities(self._client, self._barriers or ())
+            config["activities"] = [*activities, own.acquire, own.reissue, own.release]
+        return config
+
+
+class _Interceptor(worker.Interceptor):
+    def __init__(
+        self, config: worker.WorkerConfig | None = None, client: Client | None = None
+    ) -> None:
+        self._config = config
+        self._client = client
+
+    def intercept_activity(
+        self, next: worker.ActivityInboundInterceptor
+    ) -> worker.ActivityInboundInterceptor:
+        # The SDK gives `activity.client()` only to async activities, so use the worker's client.
+        return ActivityInbound(next, self._config["client"] if self._config else None, self._client)
+
+    def workflow_interceptor_class(
+        self, input: worker.WorkflowInterceptorClassInput
+    ) -> type[worker.WorkflowInboundInterceptor]:
+        return WorkflowInbound
+
+
+def _passed_through(runner: worker.WorkflowRunner | None) -> worker.WorkflowRunner:
+    """Exempts this package from the workflow sandbox.
+
+    The sandbox would import a new copy of the package for each workflow run. No copy would ever be
+    freed, because each one registers fork handlers.
+    """
+    runner = runner or SandboxedWorkflowRunner()
+    if not isinstance(runner, SandboxedWorkflowRunner):
+        return runner
+    restrictions = runner.restrictions.with_passthrough_modules("epochd")
+    return dataclasses.replace(runner, restrictions=restrictions)

@@ -1,0 +1,165 @@
+"""Runs an activity as an attempt, and decides whether Temporal gets its outcome.
+
+After an activity reset, the server can mistake an old attempt's report for the newer attempt's. So
+an attempt that Temporal no longer waits for reports nothing, whatever it returns or raises.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Callable
+
+from temporalio import activity, worker
+from temporalio.client import Client as TemporalClient
+from temporalio.exceptions import ApplicationError, CancelledError
+
+from .._attempt import Attempt
+from .._calls import log
+from .._client import Client
+from .._errors import GrantLost
+from ._attempts import attempt_of
+from ._limit import ActivityLimit
+from ._server import is_awaited
+from ._steps import is_in_process_pool, run_step, wrapped
+from ._wire import OWN_ACTIVITIES
+
+
+class ActivityInbound(worker.ActivityInboundInterceptor):
+    def __init__(
+        self,
+        next: worker.ActivityInboundInterceptor,
+        temporal: TemporalClient | None,
+        client: Client | None,
+    ) -> None:
+        super().__init__(next)
+        self._temporal = temporal
+        self._client = client
+
+    async def execute_activity(self, input: worker.ExecuteActivityInput) -> Any:
+        info = activity.info()
+        named = attempt_of(info)
+        if named is None or info.activity_type in OWN_ACTIVITIES:
+            return await run_step(self.next, input, self._client)
+        limit = ActivityLimit(info)
+        attempt = Attempt(*named, limit)
+        try:
+            async with limit.corrected(self._temporal, info):
+                if is_in_process_pool(input):
+                    return await self._run_in_pool(attempt, limit, input)
+                return await self._run_here(attempt, limit, input)
+        except GrantLost as lost:
+            # Temporal would report a failure as such, and fail a workflow that it is cancelling.
+            if activity.is_cancelled():
+                raise CancelledError(str(lost)) from lost
+            raise
+        finally:
+            await self._check_report(attempt, limit)
+
+    async def _run_here(
+        self, attempt: Attempt, limit: ActivityLimit, input: worker.ExecuteActivityInput
+    ) -> Any:
+        limit.bind()
+        try:
+            with attempt.applied(), _abandoning_grants(attempt):
+                return await run_step(self.next, input, self._client)
+        finally:
+            await attempt.ask_async()
+
+    async def _run_in_pool(
+        self, attempt: Attempt, limit: ActivityLimit, input: worker.ExecuteActivityInput
+    ) -> Any:
+        try:
+            return await run_step(_InChild(self.next, attempt, limit), input, self._client)
+        except _ChildOutcome as outcome:
+            attempt.replaced_by, attempt.doubt, attempt.given_up, result, error = outcome.args
+        if error is not None:
+            raise error
+        return result
+
+    async def _check_report(self, attempt: Attempt, limit: ActivityLimit) -> None:
+        """Returns if Temporal may get the activity's outcome. Otherwise raises in its place."""
+        if not (suspicion := _suspicion(attempt)):
+            return
+        info = activity.info()
+        is_waiting = await is_awaited(self._temporal, info)
+        # If Temporal does not answer and the attempt is young, withholding its outcome could delay
+        # the workflow for hours.
+        if is_waiting is False or (is_waiting is None and limit.may_have_timed_out(info)):
+            log.warning(
+                "%s reports nothing to Temporal: %s", attempt, suspicion, exc_info=sys.exc_info()[1]
+            )
+            activity.raise_complete_async()
+        if attempt.replaced_by is not None:
+            raise ApplicationError(
+                f"Temporal waits for {attempt}, but {suspicion}; if its retries are refused too, "
+                "check the clock of Temporal's server, and run `epochctl task clear` for the task",
+                type="AttemptReplaced",
+            )
+
+
+def _suspicion(attempt: Attempt) -> str | None:
+    """Returns why Temporal may no longer wait for the attempt, or None if nothing suggests that."""
+    if attempt.replaced_by is not None:
+        return f"it was replaced by attempt {attempt.replaced_by}"
+    if attempt.doubt is not None:
+        return f"it may have been replaced ({attempt.doubt})"
+    return attempt.given_up
+
+
+class _ChildOutcome(Exception):  # noqa: N818 - no error
+    """Carries a suspect attempt's state and outcome out of a process pool's child."""
+
+
+class _InChild(worker.ActivityInboundInterceptor):
+    """Applies the attempt in a process pool's child, which does not inherit the context."""
+
+    def __init__(
+        self, next: worker.ActivityInboundInterceptor, attempt: Attempt, limit: ActivityLimit
+    ) -> None:
+        super().__init__(next)
+        self._first = (attempt, limit)
+
+    async def execute_activity(self, input: worker.ExecuteActivityInput) -> Any:
+        return await self.next.execute_activity(wrapped(input, _run_in_child, *self._first))
+
+
+def _run_in_child(
+    attempt: Attempt, limit: ActivityLimit, run: Callable[..., Any], *arguments: Any
+) -> Any:
+    limit.bind()
+    result = None
+    try:
+        with attempt.applied(), _abandoning_grants(attempt):
+            result = run(*arguments)
+    except BaseException as error:
+        _raise_if_suspect(attempt, None, error)
+        raise
+    _raise_if_suspect(attempt, result, None)
+    return result
+
+
+def _raise_if_suspect(attempt: Attempt, result: object, error: BaseException | None) -> None:
+    attempt.ask()
+    if _suspicion(attempt):
+        raise _ChildOutcome(attempt.replaced_by, attempt.doubt, attempt.given_up, result, error)
+
+
+@contextmanager
+def _abandoning_grants(attempt: Attempt) -> Iterator[None]:
+    try:
+        yield
+    except BaseException as error:
+        if not _completes_later(error):
+            attempt.abandon_grants()
+        raise
+    attempt.abandon_grants()
+
+
+def _completes_later(error: BaseException) -> bool:
+    """Whether `error` comes from `raise_complete_async`, whose class the SDK does not export."""
+    try:
+        activity.raise_complete_async()
+    except BaseException as sample:
+        return isinstance(error, type(sample))

@@ -1,0 +1,260 @@
+"""`workflow_grant`, and the interceptor that hands its grant to the workflow's activities.
+
+This module runs in workflow code, so it does no I/O. Any change to the activities that it
+schedules, or to their order, breaks the replay of running workflows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager
+from contextvars import ContextVar
+from datetime import timedelta
+from typing import Any, Callable, TypeVar, cast
+
+from temporalio import worker, workflow
+from temporalio.common import RetryPolicy
+from temporalio.exceptions import ActivityError, ApplicationError
+
+from .. import _settings
+from .._errors import UsageError
+from .._settings import Duration, seconds
+from ._wire import (
+    ACQUIRE,
+    HEARTBEAT_SECONDS,
+    HEARTBEATS_MISSED_MAX,
+    OWN_ACTIVITIES,
+    REISSUE,
+    RELEASE,
+    RUN_RESET,
+    WAIT_SECONDS_MAX,
+    GrantRequest,
+    RunGrant,
+    StepGrant,
+    with_grants,
+)
+
+Input = TypeVar("Input", worker.StartActivityInput, worker.StartLocalActivityInput)
+
+#: The retries of this module's activities. The short back-off keeps a run within its TTL.
+_RETRIES = RetryPolicy(maximum_interval=timedelta(seconds=10))
+#: How long one attempt to release or reissue may take. It exceeds the client's default deadline.
+_CALL_TIME = timedelta(seconds=20)
+
+_run: ContextVar[WorkflowInbound | None] = ContextVar("epochd.run", default=None)
+#: The `workflow_grant` blocks that enclose the caller, the outermost first.
+_blocks: ContextVar[tuple[_Block, ...]] = ContextVar("epochd.blocks", default=())
+
+
+def workflow_grant(
+    scope: str,
+    *,
+    ttl: Duration = "5m",
+    wait: Duration | None = None,
+    lock_delay: Duration = 0,
+    metadata: str = "",
+    audience: str | Iterable[str] = (),
+    signatures: int = 1,
+    task_queue: str | None = None,
+) -> AbstractAsyncContextManager[None, None]:
+    """Holds `scope` for an `async with` block of workflow code.
+
+    Each activity that the block starts gets the grant from `epochd.current_grant()`. Child
+    workflows do not. The grant is renewed only while such an activity runs, so `ttl` is the longest
+    pause between two of them. The scope is released however the block ends. If the run is
+    terminated, the next run of its workflow id replaces it, and other workflows wait for the TTL.
+
+    If another workflow holds the scope, the block waits, by default without a limit. After `wait`,
+    it raises an `ActivityError` whose cause has the type `ScopeHeld`. Once the grant is lost, each
+    activity fails without a retry, and its cause has the type `GrantLost`.
+
+    `task_queue` names the workers that take and release the scope, and defaults to the workflow's
+    own queue. The other options are those of `Client.grant`.
+    """
+    request = GrantRequest(
+        scope=_settings.scope(scope),
+        ttl_ms=_ms(seconds("ttl", ttl, least=1)),
+        wait_ms=None if wait is None else _ms(seconds("wait", wait)),
+        lock_delay_ms=_ms(seconds("lock_delay", lock_delay)),
+        metadata=_settings.text("metadata", metadata),
+        audience=_settings.texts("audience", audience),
+        signatures=_settings.signatures(signatures),
+    )
+    return _Block(request, task_queue)
+
+
+class _Block:
+    def __init__(self, request: GrantRequest, task_queue: str | None) -> None:
+        self._request = request
+        self._task_queue = task_queue
+        self._scope = request["scope"]
+        self._was_entered = self._has_ended = False
+        self._reissuing = asyncio.Lock()
+        self.grant: RunGrant | None = None
+
+    async def __aenter__(self) -> None:
+        self._owner = self._begin()
+        # Two blocks of one run share a task in the cluster, where the second would replace the
+        # first. So they take turns here.
+        self._turn = self._owner.turns.setdefault(self._scope, asyncio.Lock())
+        await self._turn.acquire()
+        try:
+            self.grant = await workflow.execute_activity(
+                ACQUIRE,
+                self._request,
+                task_queue=self._task_queue,
+                start_to_close_timeout=timedelta(seconds=WAIT_SECONDS_MAX, hours=1),
+                heartbeat_timeout=timedelta(seconds=HEARTBEAT_SECONDS * HEARTBEATS_MISSED_MAX),
+                retry_policy=_RETRIES,
+                summary=self._scope,
+            )
+        except (ActivityError, asyncio.CancelledError) as error:
+            await self._release(error)
+            raise
+        _blocks.set((*_blocks.get(), self))
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        # The garbage collector closes the coroutine of an evicted run, outside its workflow.
+        if not isinstance(error, GeneratorExit):
+            _blocks.set(tuple(block for block in _blocks.get() if block is not self))
+            await self._release(error)
+
+    def for_step(self) -> StepGrant:
+        assert self.grant is not None
+        return StepGrant(scope=self._scope, **self.grant)
+
+    async def follow_reset(self, sent: StepGrant, run_id: str) -> None:
+        """Moves the grant to the next epoch, unless another step has already had that done."""
+        async with self._reissuing:
+            if sent == self.for_step() and sent["run_id"] != run_id:
+                self.grant = await workflow.execute_activity(
+                    REISSUE,
+                    {**self._request, "handle": sent["handle"]},
+                    task_queue=self._task_queue,
+                    start_to_close_timeout=_CALL_TIME,
+                    retry_policy=_RETRIES,
+                    summary=self._scope,
+                )
+
+    def _begin(self) -> WorkflowInbound:
+        run = _run.get()
+        if run is None:
+            raise UsageError(
+                "workflow_grant() works only in the workflows of a worker with EpochdPlugin; add "
+                "plugins=[EpochdPlugin(barriers=[...])], or use client.grant() outside a workflow"
+            )
+        if self._was_entered:
+            raise UsageError("this workflow_grant() was entered before; call it for each block")
+        if any(other._scope == self._scope and not other._has_ended for other in _blocks.get()):
+            raise UsageError(
+                f"an enclosing workflow_grant() holds {self._scope!r}, and this one would wait for "
+                "it forever; remove one of them"
+            )
+        self._was_entered = True
+        return run
+
+    async def _release(self, error: BaseException | None) -> None:
+        self._has_ended = True
+        release = workflow.start_activity(
+            RELEASE,
+            {"scope": self._scope, "handle": self.grant["handle"] if self.grant else None},
+            task_queue=self._task_queue,
+            start_to_close_timeout=_CALL_TIME,
+            # After a TTL, the scope is free without a release.
+            schedule_to_close_timeout=timedelta(milliseconds=self._request["ttl_ms"]),
+            retry_policy=_RETRIES,
+            summary=self._scope,
+        )
+        finishing = asyncio.create_task(self._finish(release))
+        self._owner.releases.append(finishing)
+        # An ordinary exception is a bug, which fails only the workflow task, and so discards the
+        # release. If the release were awaited, it would enter the history, and the mended code
+        # would not replay.
+        if not isinstance(error, Exception) or workflow.is_failure_exception(error):
+            await asyncio.shield(finishing)
+
+    async def _finish(self, release: workflow.ActivityHandle[Any]) -> None:
+        try:
+            await release
+        except ActivityError as error:
+            workflow.logger.warning(
+                "%r stays held until its TTL ends: %s", self._scope, error.cause
+            )
+        finally:
+            self._turn.release()
+
+
+class WorkflowInbound(worker.WorkflowInboundInterceptor):
+    """The state that the `workflow_grant` blocks of one run share."""
+
+    def __init__(self, next: worker.WorkflowInboundInterceptor) -> None:
+        super().__init__(next)
+        self.turns: dict[str, asyncio.Lock] = {}
+        self.releases: list[asyncio.Task[None]] = []
+
+    def init(self, outbound: worker.WorkflowOutboundInterceptor) -> None:
+        super().init(_Outbound(outbound))
+
+    async def execute_workflow(self, input: worker.ExecuteWorkflowInput) -> Any:
+        _run.set(self)
+        result = await super().execute_workflow(input)
+        # The workflow may have caught an ordinary exception, whose release nobody has awaited.
+        for release in self.releases:
+            await release
+        return result
+
+    async def handle_signal(self, input: worker.HandleSignalInput) -> None:
+        _run.set(self)
+        await super().handle_signal(input)
+
+    async def handle_update_handler(self, input: worker.HandleUpdateInput) -> Any:
+        _run.set(self)
+        return await super().handle_update_handler(input)
+
+
+class _Outbound(worker.WorkflowOutboundInterceptor):
+    def start_activity(self, input: worker.StartActivityInput) -> workflow.ActivityHandle[Any]:
+        return _start_step(super().start_activity, input)
+
+    def start_local_activity(
+        self, input: worker.StartLocalActivityInput
+    ) -> workflow.ActivityHandle[Any]:
+        return _start_step(super().start_local_activity, input)
+
+
+def _start_step(
+    start: Callable[[Input], workflow.ActivityHandle[Any]], input: Input
+) -> workflow.ActivityHandle[Any]:
+    """Starts an activity with the enclosing grants, and starts it again if it reports a reset."""
+    blocks = _blocks.get()
+    if not blocks or input.activity in OWN_ACTIVITIES:
+        return start(input)
+
+    def send() -> tuple[list[StepGrant], workflow.ActivityHandle[Any]]:
+        grants = [block.for_step() for block in blocks]
+        return grants, start(dataclasses.replace(input, headers=with_grants(input.headers, grants)))
+
+    async def result(grants: list[StepGrant], step: workflow.ActivityHandle[Any]) -> Any:
+        while True:
+            try:
+                return await step
+            except ActivityError as error:
+                if not isinstance(error.cause, ApplicationError) or error.cause.type != RUN_RESET:
+                    raise
+                (run_id,) = error.cause.details
+            for block, sent in zip(blocks, grants):
+                await block.follow_reset(sent, run_id)
+            grants, step = send()
+
+    grants, first = send()
+    task = asyncio.create_task(result(grants, first))
+    # A task that is cancelled before it has run cannot pass the cancellation on itself.
+    task.add_done_callback(lambda _: task.cancelled() and not first.done() and first.cancel())
+    # An activity's handle is a task without further members.
+    return cast("workflow.ActivityHandle[Any]", task)
+
+
+def _ms(seconds: float) -> int:
+    return round(seconds * 1000)

@@ -1,0 +1,282 @@
+"""Tests `workflow_grant` on a real Temporal. With `-s`, one test prints a takeover's time."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from job_site import Site
+from run_stage import Run, RunStage, Step, run_stage
+from run_workflows import Misuse, Scripted
+from support import in_event_loop
+from temporalio.api.enums.v1 import EventType
+from temporalio.client import WorkflowFailureError
+from temporalio.common import RetryPolicy
+from temporalio.exceptions import ApplicationError
+from temporalio.worker import Replayer, Worker
+
+import epochd
+from epochd.temporal import EpochdPlugin
+
+slow = pytest.mark.slow
+pytestmark = pytest.mark.usefixtures("site")
+
+
+async def failure_of(run: Run) -> Any:
+    """Returns the innermost cause of the run's failure."""
+    with pytest.raises(WorkflowFailureError) as raised:
+        await run.result(follow_runs=False)
+    error: BaseException = raised.value
+    while error.__cause__ is not None:
+        error = error.__cause__
+    return error
+
+
+async def require_fenced(stage: RunStage, site: Site, zombie: Step) -> None:
+    with pytest.raises(epochd.Superseded):
+        await stage.write(zombie, "zombie")
+    assert site.refusals(stage.scope) == ["EPOCH_SUPERSEDED"]
+
+
+async def require_replays(*runs: Run) -> None:
+    replayer = Replayer(workflows=[Scripted], plugins=[EpochdPlugin()], debug_mode=True)
+    for run in runs:
+        await replayer.replay_workflow(await run.fetch_history())
+
+
+@in_event_loop
+async def test_the_next_run_replaces_a_terminated_one(site: Site) -> None:
+    async with run_stage() as stage:
+        old = await stage.start(stage.script("old"))
+        zombie = await stage.step("old")
+        await old.terminate()
+        began = time.perf_counter()
+        new = await stage.start(stage.script("a b"), old.id)
+        a, b = await stage.step("a"), await stage.step("b")
+        print(f"\nstarting to holding: {(time.perf_counter() - began) * 1000:6.1f} ms")
+        assert a.grant.epoch == b.grant.epoch > zombie.grant.epoch
+        await require_fenced(stage, site, zombie)
+        # Steps have their own intents, and the end of one does not affect the other.
+        assert await stage.write(a, "a", intent=True)
+        a.end()
+        assert await stage.write(b, "b", intent=True)
+        b.end()
+        await new.result()
+        assert (site.bodies("job", stage.id), (await stage.state())["held"]) == (["a", "b"], False)
+        await require_replays(old, new)
+
+
+@slow
+@pytest.mark.parametrize("after_steps", [0, 1, 2])
+@in_event_loop
+async def test_a_reset_run_goes_on_under_a_new_epoch(site: Site, after_steps: int) -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("read", "a b"))
+        (await stage.step("read")).end()
+        zombie, _ = await stage.step("a"), await stage.step("b")
+        for _ in range(2):
+            run = await stage.reset(run, after_steps)
+            if after_steps < 2:
+                (await stage.step("read")).end()
+            a, b = await stage.step("a"), await stage.step("b")
+            assert a.grant.epoch == b.grant.epoch > zombie.grant.epoch
+            with pytest.raises(epochd.Superseded):
+                await stage.write(zombie, "zombie")
+            zombie = a
+        await stage.write(a, "new")
+        a.end()
+        b.end()
+        await run.result()
+        assert (site.bodies("job", stage.id), (await stage.state())["held"]) == (["new"], False)
+        await require_replays(run)
+
+
+@slow
+@in_event_loop
+async def test_a_reset_into_a_block_that_has_ended_fails_because_its_reads_are_stale() -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("read", "write"))
+        (await stage.step("read")).end()
+        (await stage.step("write")).end()
+        await run.result()
+        assert (await failure_of(await stage.reset(run, 2))).type == "GrantLost"
+        assert (len(stage.steps), (await stage.state())["held"]) == (2, False)
+
+
+@slow
+@in_event_loop
+async def test_the_retry_of_a_timed_out_run_replaces_it(site: Site) -> None:
+    async with run_stage() as stage:
+        retries = RetryPolicy(timedelta(milliseconds=1), maximum_attempts=2)
+        await stage.start(stage.script("a"), run_timeout=timedelta(seconds=5), retry_policy=retries)
+        zombie, _ = await stage.step("a"), await stage.step("a")
+        await require_fenced(stage, site, zombie)
+
+
+@slow
+@pytest.mark.parametrize("ending", ["fail", "cancel", "continue", "caught bug"])
+@in_event_loop
+async def test_the_scope_is_released_however_the_block_ends(ending: str) -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("a", ending=ending))
+        step = await stage.step("a")
+        if ending == "cancel":
+            await run.cancel()
+        else:
+            step.end()
+        if ending == "continue":
+            (await stage.step("continued")).end()
+        await asyncio.gather(run.result(), return_exceptions=True)
+        assert not (await stage.state())["held"]
+        await require_replays(run)
+
+
+@slow
+@in_event_loop
+async def test_a_bug_keeps_the_scope_and_leaves_no_release_in_the_history() -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("a", ending="bug"))
+        (await stage.step("a")).end()
+        scheduled = []
+        async for event in run.fetch_history_events(wait_new_event=True):
+            if event.event_type == EventType.EVENT_TYPE_WORKFLOW_TASK_FAILED:
+                break
+            scheduled.append(event.activity_task_scheduled_event_attributes.activity_type.name)
+        assert list(filter(None, scheduled)) == ["epochd.acquire", "step"]
+        assert (await stage.state())["held"]
+        await run.terminate()
+
+
+@slow
+@in_event_loop
+async def test_waiters_take_no_activity_slot_and_get_their_turn_in_order() -> None:
+    async with run_stage(max_concurrent_activities=2) as stage:
+        runs = [await stage.start(stage.script("first", "0"))]
+        first = await stage.step("first")
+        for count in range(1, 5):
+            runs.append(await stage.start(stage.script(str(count))))
+            await stage.until(lambda state, count=count: state["waiting"] == count)  # type: ignore[misc]
+        first.end()
+        for count, run in enumerate(runs):
+            (await stage.step(str(count))).end()
+            await run.result()
+
+
+@slow
+@pytest.mark.parametrize("ending", ["cancel", "terminate", "wait"])
+@in_event_loop
+async def test_a_run_that_ends_during_its_wait_never_holds_the_scope(ending: str) -> None:
+    async with run_stage() as stage:
+        holder = await stage.start(stage.script("a"))
+        step = await stage.step("a")
+        waiter = await stage.start(
+            stage.script("b", options={"wait": 0} if ending == "wait" else {})
+        )
+        if ending == "wait":
+            assert (await failure_of(waiter)).type == "ScopeHeld"
+        else:
+            await stage.until(lambda state: state["waiting"] == 1)
+            await getattr(waiter, ending)()
+            await failure_of(waiter)
+        step.end()
+        await holder.result()
+        # The TTL is five minutes, which is longer than this test may take.
+        await stage.until(lambda state: not state["held"])
+
+
+@slow
+@in_event_loop
+async def test_a_step_of_a_lost_grant_is_not_retried_and_acquires_nothing() -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("a", "b"))
+        step = await stage.step("a")
+        await stage.client.arelease(step.grant.detach())
+        step.end()
+        failure = await failure_of(run)
+        assert (failure.type, failure.non_retryable, len(stage.steps)) == ("GrantLost", True, 1)
+        assert not (await stage.state())["held"]
+
+
+@slow
+@pytest.mark.parametrize("has_written", [False, True])
+@in_event_loop
+async def test_a_steps_stuck_attempt_has_no_second_and_no_late_effect(
+    site: Site, has_written: bool
+) -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("a", "b", beat_seconds=3))
+        stuck = await stage.step("a")
+        # The attempt behaves like a paused process, which has seen neither loss nor cancellation.
+        stuck.grant._lease._session.is_unaware = True
+        stuck.grant._lease.attempt.limit = None
+        if has_written:
+            await stage.write(stuck, "a", intent=True)
+        retry = await stage.step("a")
+        assert await stage.write(retry, "a", intent=True) != has_written
+        retry.end()
+        following = await stage.step("b")
+        await stage.write(following, "b")
+        with pytest.raises(epochd.AttemptReplaced):
+            await stage.write(stuck, "late")
+        stuck.end(ApplicationError("late", non_retryable=True))
+        following.end()
+        await run.result()
+        assert site.bodies("job", stage.id) == ["a", "b"]
+
+
+@slow
+@pytest.mark.parametrize("is_local", [False, True])
+@in_event_loop
+async def test_blocking_and_local_activities_find_the_grant(is_local: bool) -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("a", "b", activity="blocking", is_local=is_local))
+        first, second = await run.result()
+        assert first == second > 0
+
+
+@slow
+@in_event_loop
+async def test_two_blocks_of_one_run_take_turns() -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("main", options=None))
+        main = await stage.step("main")
+        updates = asyncio.gather(
+            *(run.execute_update(Scripted.also, stage.script("a")) for _ in range(2))
+        )
+        for _ in range(2):
+            step = await stage.step("a")
+            await stage.write(step, "a")
+            step.end()
+        await updates
+        main.end()
+        await run.result()
+
+
+@pytest.mark.parametrize(
+    "how", ["async with", *(pytest.param(how, marks=slow) for how in ("with", "nested"))]
+)
+@pytest.mark.parametrize("has_plugin", [True, pytest.param(False, marks=slow)])
+@in_event_loop
+async def test_a_misuse_in_workflow_code_raises_at_once(how: str, has_plugin: bool) -> None:
+    async with (
+        run_stage() as stage,
+        Worker(stage.temporal, task_queue="plain", workflows=[Misuse], debug_mode=True),
+    ):
+        queue = stage.queue if has_plugin else "plain"
+        run = await stage.temporal.start_workflow(Misuse.run, how, id=stage.id, task_queue=queue)
+        advice = "remove one of them" if has_plugin else "add plugins="
+        assert (advice if how == "nested" else "workflow_grant(scope)") in str(
+            await failure_of(run)
+        )
+
+
+@slow
+@in_event_loop
+async def test_a_worker_without_activities_gets_none() -> None:
+    async with run_stage() as stage:
+        options: Any = {"task_queue": "idle", "workflows": [Misuse], "plugins": [EpochdPlugin()]}
+        async with Worker(stage.temporal, **options) as worker:
+            assert not worker.config(active_config=True)["activities"]

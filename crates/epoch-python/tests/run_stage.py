@@ -1,0 +1,168 @@
+"""A Temporal worker in the test's event loop, whose activities run what the test tells them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import os
+import uuid
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Callable
+
+from psycopg_pool import AsyncConnectionPool
+from run_workflows import Misuse, Script, Scripted
+from support import epochctl, until
+from temporalio import activity
+from temporalio.api.enums.v1 import EventType
+from temporalio.api.workflowservice import v1 as api
+from temporalio.client import Client, WorkflowHandle
+from temporalio.worker import Worker
+
+import epochd
+from epochd.temporal import EpochdPlugin
+
+Run = WorkflowHandle[Any, Any]
+
+
+class Step:
+    """One attempt of an activity. It ignores cancellations, as a call that is stuck would."""
+
+    def __init__(self) -> None:
+        self.info = activity.info()
+        self.grant: Any = None
+        with contextlib.suppress(epochd.UsageError):
+            self.grant = epochd.current_grant()
+        self._orders: asyncio.Queue[Any] = asyncio.Queue()
+        self._result: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+
+    async def do(self, work: Callable[[], Any]) -> Any:
+        """Runs `work` in the activity, and returns its result."""
+        answer = asyncio.get_running_loop().create_future()
+        self._orders.put_nowait((work, answer))
+        return await answer
+
+    def end(self, result: object = None) -> None:
+        """Makes the activity return `result`, or raise it."""
+        if not self._result.done():
+            self._result.set_result(result)
+            self._orders.put_nowait(None)
+
+    async def serve(self) -> Any:
+        # The orders run in a task of their own, which no cancellation of the activity reaches.
+        serving = asyncio.create_task(self._serve())
+        while not serving.done():
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.shield(serving)
+        if isinstance(result := self._result.result(), BaseException):
+            raise result
+        return result
+
+    async def _serve(self) -> None:
+        while order := await self._orders.get():
+            work, answer = order
+            try:
+                result = work()
+                answer.set_result(await result if inspect.isawaitable(result) else result)
+            except Exception as error:
+                answer.set_exception(error)
+
+
+class RunStage:
+    """One worker on its own task queue, and one row of the table `job` for its scope."""
+
+    def __init__(self, temporal: Client, client: epochd.Client, pool: AsyncConnectionPool) -> None:
+        self.temporal, self.client, self.pool = temporal, client, pool
+        self.id = self.queue = uuid.uuid4().hex
+        self.scope = f"jobs/{self.id}"
+        self.steps: list[Step] = []
+        self._arrived: dict[str, asyncio.Queue[Step]] = defaultdict(asyncio.Queue)
+
+    @activity.defn(name="step")
+    async def steered(self, name: str) -> Any:
+        self.steps.append(step := Step())
+        self._arrived[name].put_nowait(step)
+        return await step.serve()
+
+    @activity.defn
+    def blocking(self, _name: str) -> int:
+        return epochd.current_grant().epoch
+
+    async def step(self, name: str) -> Step:
+        """Waits for the next attempt of the step `name`."""
+        return await self._arrived[name].get()
+
+    def script(self, *stages: str, **options: Any) -> Script:
+        return Script(self.scope, [stage.split() for stage in stages], **options)
+
+    async def start(self, script: Script, id: str | None = None, **options: Any) -> Run:
+        id = id or uuid.uuid4().hex
+        started = await self.temporal.start_workflow(
+            Scripted.run, script, id=id, task_queue=self.queue, **options
+        )
+        return self.temporal.get_workflow_handle(id, run_id=started.result_run_id)
+
+    async def reset(self, run: Run, after_steps: int) -> Run:
+        """Resets a run to the workflow task that follows this many completed activities."""
+        completed = 0
+        async for event in run.fetch_history_events():
+            completed += event.event_type == EventType.EVENT_TYPE_ACTIVITY_TASK_COMPLETED
+            is_task = event.event_type == EventType.EVENT_TYPE_WORKFLOW_TASK_COMPLETED
+            if is_task and completed == after_steps:
+                break
+        execution: Any = {"workflow_id": run.id, "run_id": run.run_id}
+        request = api.ResetWorkflowExecutionRequest(
+            namespace="default",
+            workflow_execution=execution,
+            workflow_task_finish_event_id=event.event_id,
+            request_id=str(uuid.uuid4()),
+        )
+        answer = await self.temporal.workflow_service.reset_workflow_execution(request)
+        return self.temporal.get_workflow_handle(run.id, run_id=answer.run_id)
+
+    async def write(self, step: Step, body: str, *, intent: bool = False) -> bool:
+        """Inserts a row under the step's grant. Returns False if the guard replays the write."""
+
+        async def insert() -> bool:
+            named = step.grant.task_intent() if intent else None
+            async with self.pool.connection() as db, step.grant.transaction(db, intent=named) as it:
+                if not it.replayed:
+                    await db.execute("INSERT INTO job VALUES (%s, %s)", (self.id, body))
+                return not it.replayed
+
+        return bool(await step.do(insert))
+
+    async def state(self) -> Any:
+        return await asyncio.to_thread(epochctl, "get", self.scope)
+
+    async def until(self, condition: Callable[[Any], object]) -> None:
+        """Waits until the scope's state meets `condition`."""
+        await asyncio.to_thread(until, lambda: condition(epochctl("get", self.scope)))
+
+
+@contextlib.asynccontextmanager
+async def run_stage(**options: Any) -> AsyncIterator[RunStage]:
+    temporal = await Client.connect(os.environ["TEMPORAL_ADDRESS"])
+    pool = AsyncConnectionPool(os.environ["DATABASE_URL"], min_size=1, max_size=4, open=False)
+    async with pool:
+        with ThreadPoolExecutor(100) as threads, contextlib.closing(epochd.connect()) as client:
+            stage = RunStage(temporal, client, pool)
+            # Debug mode turns off Temporal's deadlock detection, which a slow machine could
+            # trigger.
+            async with Worker(
+                temporal,
+                task_queue=stage.queue,
+                workflows=[Scripted, Misuse],
+                activities=[stage.steered, stage.blocking],
+                activity_executor=threads,
+                plugins=[EpochdPlugin(barriers=[pool])],
+                debug_mode=True,
+                **options,
+            ):
+                try:
+                    yield stage
+                finally:
+                    for step in stage.steps:
+                        step.end()

@@ -1,0 +1,94 @@
+"""The workflows of the tests of `workflow_grant`. The sandbox imports this file for each run."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any
+
+from temporalio import workflow
+from temporalio.common import RetryPolicy
+from temporalio.exceptions import ApplicationError
+
+with workflow.unsafe.imports_passed_through():
+    import epochd
+    from epochd.temporal import workflow_grant
+
+#: A module's client, of which only the sandbox's copies exist.
+client: Any = epochd.connect() if workflow.unsafe.in_sandbox() else None
+
+
+@dataclass
+class Script:
+    """Runs `stages` one after another, and the steps of each stage side by side."""
+
+    scope: str
+    stages: list[list[str]]
+    #: The options of `workflow_grant`. With None, the workflow takes no grant.
+    options: dict[str, Any] | None = field(default_factory=dict)
+    seconds: float = 3600
+    beat_seconds: float | None = None
+    attempts: int = 0
+    activity: str = "step"
+    is_local: bool = False
+    #: What happens after the last stage: "return", "fail", "continue", "bug" or "caught bug".
+    ending: str = "return"
+
+
+@workflow.defn
+class Scripted:
+    @workflow.run
+    async def run(self, script: Script) -> list[Any]:
+        if script.options is None:
+            return await self._body(script)
+        try:
+            async with workflow_grant(script.scope, **script.options):
+                return await self._body(script)
+        except KeyError:
+            if script.ending == "bug":
+                raise
+            return []
+
+    @workflow.update
+    async def also(self, script: Script) -> list[Any]:
+        return await self.run(script)
+
+    async def _body(self, script: Script) -> list[Any]:
+        results = []
+        for stage in script.stages:
+            results += await asyncio.gather(*(_step(script, name) for name in stage))
+        if script.ending == "fail":
+            raise ApplicationError("the run has failed")
+        if script.ending == "continue":
+            workflow.continue_as_new(Script(script.scope, [["continued"]]))
+        if script.ending.endswith("bug"):
+            raise KeyError
+        return results
+
+
+async def _step(script: Script, name: str) -> Any:
+    options: dict[str, Any] = {
+        "start_to_close_timeout": timedelta(seconds=script.seconds),
+        "retry_policy": RetryPolicy(timedelta(milliseconds=1), maximum_attempts=script.attempts),
+    }
+    if script.is_local:
+        return await workflow.execute_local_activity(script.activity, name, **options)
+    if script.beat_seconds:
+        options["heartbeat_timeout"] = timedelta(seconds=script.beat_seconds)
+    return await workflow.execute_activity(script.activity, name, activity_id=name, **options)
+
+
+@workflow.defn(failure_exception_types=[epochd.UsageError])
+class Misuse:
+    @workflow.run
+    async def run(self, how: str) -> None:
+        if how == "nested":
+            async with workflow_grant("misuse"), workflow_grant("misuse"):
+                pass
+        elif how == "async with":
+            async with client.grant("misuse"):
+                pass
+        else:
+            with client.grant("misuse"):
+                pass
