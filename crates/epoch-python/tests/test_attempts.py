@@ -149,7 +149,7 @@ async def test_every_way_to_take_a_grant_has_its_attempt(client: epochd.Client, 
 
 
 @pytest.mark.parametrize("ending", ["swallows", "raises another", "hangs after its block"])
-def test_a_replaced_job_neither_fails_nor_completes(
+def test_a_replaced_job_raises_and_is_not_acknowledged(
     client: epochd.Client, scope: str, task: str, ending: str
 ) -> None:
     def work() -> None:
@@ -163,7 +163,8 @@ def test_a_replaced_job_neither_fails_nor_completes(
 
     ack = mock.Mock()
     message, task = task, f"mail-queue/{task}"
-    queue_worker.handle(message, 1, work, ack)
+    with pytest.raises(epochd.AttemptReplaced):
+        queue_worker.handle(message, 1, work, ack)
     ack.assert_not_called()
     queue_worker.handle(message, 3, epochd.fenced(scope)(lambda: None), ack)
     ack.assert_called_once()

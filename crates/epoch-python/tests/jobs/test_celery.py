@@ -13,6 +13,8 @@ from celery import Celery
 from job_site import Site
 from support import EXAMPLES, TESTS, until
 
+import epochd
+
 pytestmark = pytest.mark.slow
 
 
@@ -31,8 +33,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 
 class Job:
-    def __init__(self, site: Site) -> None:
-        self.id = uuid.uuid4().hex
+    def __init__(self, site: Site, id: str = "") -> None:
+        self.id = id or uuid.uuid4().hex
         self.file = (site.folder / self.id).with_suffix
         self.file(".endings").touch()
         self._app = site.enter_context(
@@ -47,6 +49,11 @@ class Job:
             return endings.count(ending) >= times
 
         until(has_happened)
+
+    def finish(self) -> None:
+        self.file(".finish").touch()
+        self.wait_for("SUCCESS")
+        until(self.has_succeeded)
 
     def has_succeeded(self) -> bool:
         return self._app.AsyncResult(self.id).successful()
@@ -82,3 +89,31 @@ def test_the_task_of_a_killed_process_runs_again(site: Site) -> None:
     job.wait_for("SUCCESS")
     until(job.has_succeeded)
     assert site.bodies("report", job.id) == ["later"]
+
+
+def test_a_task_comes_back_while_another_holder_has_its_scope(site: Site) -> None:
+    id = uuid.uuid4().hex
+    with epochd.connect() as client, client.grant(f"reports/{id}"):
+        job = Job(site, id)
+        job.wait_for("ScopeHeld")
+    job.finish()
+    assert len(site.bodies("report", job.id)) == 1
+
+
+def test_a_task_that_starts_in_an_outage_of_the_cluster_comes_back(site: Site) -> None:
+    with site.cluster_paused():
+        job = Job(site)
+        job.wait_for("Unavailable")
+    job.finish()
+    assert len(site.bodies("report", job.id)) == 1
+
+
+def test_a_task_that_starts_in_an_outage_of_the_database_comes_back(site: Site) -> None:
+    site.database.sql("ALTER ROLE app NOLOGIN", "test")
+    try:
+        job = Job(site)
+        job.wait_for("OperationalError")
+    finally:
+        site.database.sql("ALTER ROLE app LOGIN", "test")
+    job.finish()
+    assert len(site.bodies("report", job.id)) == 1

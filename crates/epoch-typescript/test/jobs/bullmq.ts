@@ -6,12 +6,17 @@ import { freeAddresses, until, untilListening } from '../support/cluster.js';
 import { beforeServersStop, start } from './stage.js';
 import { type Differences, type JobSystem, WorkerProcess } from './stories.js';
 
-const [address = ''] = await freeAddresses(1);
-export const REDIS_URL = `redis://${address}`;
+export const REDIS_URL = await startValkey();
 export const connection = { url: REDIS_URL };
-const { port } = new URL(REDIS_URL);
-await start('valkey-server', ['--bind', '127.0.0.1', '--port', port, '--save', '', '--dir', nodes.folder]);
-await untilListening(address);
+
+/** Starts a server, and returns its URL. All servers share one folder, so a new one loads the last `SAVE` of any. */
+export async function startValkey(): Promise<string> {
+  const [address = ''] = await freeAddresses(1);
+  const { href, port } = new URL(`redis://${address}`);
+  await start('valkey-server', ['--bind', '127.0.0.1', '--port', port, '--save', '', '--dir', nodes.folder]);
+  await untilListening(address);
+  return href;
+}
 
 export function openQueue(name: string, prefix = 'bull'): Queue {
   const queue = new Queue(name, { connection, prefix });

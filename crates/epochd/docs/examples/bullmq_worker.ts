@@ -1,6 +1,8 @@
 // A BullMQ worker whose retry replaces a stuck attempt. It needs REDIS_URL and DATABASE_URL.
+// Each argument adds a job for the report with that id.
 
-import { type Job, Worker } from 'bullmq';
+import { randomUUID } from 'node:crypto';
+import { type Job, Queue, Worker } from 'bullmq';
 import { connect } from 'epochd';
 import { fenceJobs } from 'epochd/bullmq';
 import pg from 'pg';
@@ -11,7 +13,8 @@ const connection = { url: process.env.REDIS_URL };
 const client = connect();
 
 async function writeReport({ data: { id } }: Job<{ id: string }>) {
-  await client.withGrant(`reports/${id}`, { barriers: [pool] }, async (g) => {
+  // Without `wait`, a second job for this report would fail at once.
+  await client.withGrant(`reports/${id}`, { wait: '1m', barriers: [pool] }, async (g) => {
     const body = 'the report'; // the slow work goes here
     await g.transaction(pool, { intent: g.taskIntent() }, async (tx, { replayed }) => {
       if (!replayed) await tx.query('INSERT INTO report VALUES ($1, $2)', [id, body]);
@@ -21,3 +24,10 @@ async function writeReport({ data: { id } }: Job<{ id: string }>) {
 
 const worker = new Worker('reports', fenceJobs(writeReport), { connection });
 worker.on('error', console.error);
+
+// By default, BullMQ tries a job only once. These retries outlast an outage of half an hour.
+const defaultJobOptions = { attempts: 12, backoff: { type: 'exponential', delay: 1000 } };
+const queue = new Queue('reports', { connection, defaultJobOptions });
+const addReport = (id: string) => queue.add('report', { id }, { jobId: randomUUID() });
+
+for (const id of process.argv.slice(2)) await addReport(id);

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 import epochd
 import psycopg
 from celery import Celery, Task
+from psycopg import OperationalError
 
 #: The stall limit must be longer than any single step of the work.
 STALL_LIMIT = os.environ.get("STALL_LIMIT", "5m")
@@ -29,7 +30,8 @@ def research(id: str) -> Iterator[str]:
     acks_late=True,
     reject_on_worker_lost=True,
     # All deliveries share one result, so a delivery without the scope retries, and must not fail.
-    autoretry_for=(epochd.ScopeHeld, epochd.GrantLost, epochd.Unavailable),
+    # The last two errors are outages of the cluster and of the database.
+    autoretry_for=(epochd.ScopeHeld, epochd.GrantLost, epochd.Unavailable, OperationalError),
     default_retry_delay=10,  # below the broker's visibility time-out, or retries multiply
     max_retries=None,
 )

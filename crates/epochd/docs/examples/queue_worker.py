@@ -6,9 +6,7 @@ import epochd
 
 
 def handle(id: str, deliveries: int, work: Callable[[], None], ack: Callable[[], None]) -> None:
-    try:
-        with epochd.attempt(f"mail-queue/{id}", deliveries):
-            work()  # each grant that it takes belongs to this attempt
-    except epochd.AttemptReplaced:
-        return  # a newer attempt owns the message: neither delete nor release it
+    # Let AttemptReplaced pass: if the count has gone back, the queue still waits for this delivery.
+    with epochd.attempt(f"mail-queue/{id}", deliveries):
+        work()  # each grant that it takes belongs to this attempt
     ack()

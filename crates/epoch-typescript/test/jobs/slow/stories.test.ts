@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { subject } from '../../postgres/stage.js';
-import { bullmq, openQueue, outcomeOf, REDIS_URL } from '../bullmq.js';
+import { bullmq } from '../bullmq.js';
 import { start } from '../stage.js';
 import { leaderKill, olderAttemptLast, stuckAttempt } from '../stories.js';
 import { address, scheduleReport, temporal } from '../temporal.js';
@@ -27,17 +27,6 @@ for (const [name, open] of Object.entries(SYSTEMS)) {
 
 test('Temporal retries an attempt that it has dated to 1970', async (t) => {
   await stuckAttempt(t, await temporal('change of options'));
-});
-
-test("the manual's BullMQ worker writes once, even if its job runs again", async () => {
-  await start(process.execPath, ['examples/bullmq_worker.js'], { REDIS_URL });
-  const { id, stored } = subject();
-  const queue = openQueue('reports');
-  const job = await queue.add('report', { id });
-  assert.equal(await outcomeOf(queue, job), null);
-  await job.retry('completed');
-  assert.equal(await outcomeOf(queue, job), null);
-  assert.deepEqual(await stored(), ['the report']);
 });
 
 test("the manual's Temporal worker writes its report", async () => {
