@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
-use epoch_client::Grant;
+use epoch_client::{Grant, TaskAttempt};
 use rustix::net::{Shutdown, shutdown};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -92,11 +92,12 @@ pub(crate) enum TreeEvent {
 }
 
 impl<'a> ProcessTree<'a> {
-    /// Starts the command for a grant. `grace` is its time between TERM and KILL if this process
-    /// dies.
+    /// Starts the command for a grant, as this `attempt` of a task. `grace` is its time between TERM
+    /// and KILL if this process dies.
     pub async fn start(
         command: &[OsString],
         grant: &'a Grant,
+        attempt: Option<&TaskAttempt>,
         folder: &RunFolder,
         grace: Duration,
     ) -> Result<Self, StartError> {
@@ -115,7 +116,7 @@ impl<'a> ProcessTree<'a> {
         // A shell that ends with `exec epochctl run` leaves its children to this process.
         let strangers = is_subreaper.then(|| platform::children(getpid()));
         let mut child_signals = unix::signal(SignalKind::child()).map_err(StartError::Watchdog)?;
-        let started = start_watchdog(&assignment, grant, files).await;
+        let started = start_watchdog(&assignment, grant, attempt, files).await;
         let (watchdog, mut link) = started.map_err(StartError::Watchdog)?;
         let first = loop {
             tokio::select! {
@@ -300,6 +301,7 @@ impl Drop for ProcessTree<'_> {
 async fn start_watchdog(
     assignment: &Assignment,
     grant: &Grant,
+    attempt: Option<&TaskAttempt>,
     files: &RunFiles,
 ) -> io::Result<(Pid, Link)> {
     let (socket, watchdogs_socket) = std::os::unix::net::UnixStream::pair()?;
@@ -310,7 +312,7 @@ async fn start_watchdog(
         false => link::send_file(&socket, io::stdin().as_fd())?,
     }
     let mut command = watchdog::command(watchdogs_socket);
-    if let Some(attempt) = grant.session().attempt() {
+    if let Some(attempt) = attempt {
         let intent = attempt.task.intent("").map_err(io::Error::other)?;
         command
             .env("EPOCH_TASK", attempt.task.as_str())

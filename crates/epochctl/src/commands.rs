@@ -82,7 +82,7 @@ pub(crate) enum CtlCommand {
     /// Cancel a wait for a scope.
     CancelWait(acquire::CancelWaitArgs),
     /// Release a grant.
-    Release(grant::GrantArgs),
+    Release(grant::ReleaseArgs),
     /// Transfer a grant to another session, at the next epoch and ahead of the queue.
     Transfer(grant::TransferArgs),
     /// Get a fresh certificate for a current grant.
@@ -215,7 +215,7 @@ async fn dispatch(cli: &Globals, command: CtlCommand) -> CliResult<ExitCode> {
         CtlCommand::Acquire(args) => args.run(cli).await?,
         CtlCommand::CancelWait(args) => args.run(cli).await?,
         CtlCommand::Transfer(args) => args.run(cli).await?,
-        CtlCommand::Release(grant) => grant.release(cli).await?,
+        CtlCommand::Release(args) => args.run(cli).await?,
         CtlCommand::Certify(args) => args.run(cli).await?,
         CtlCommand::Revoke(args) => args.run(cli).await?,
         CtlCommand::Get(args) => args.run(cli).await?,

@@ -36,6 +36,7 @@
 //! | --- | --- | --- |
 //! | Input | `args.rs`, `args/` | The global options and their client, shared flags, value parsers, usage errors. |
 //! | | `files.rs` | Bounded reads, and secret files. |
+//! | | `handle_file.rs` | The file with the handle of a grant that spans steps. |
 //! | | `times.rs`, `times/` | Parsing and printing times. |
 //! | Output | `output.rs` | Tables, JSON, remarks and errors. |
 //! | | `escape.rs`, `stderr.rs` | Escaping untrusted text; a stderr that never blocks. |
@@ -58,6 +59,7 @@ mod commands;
 mod escape;
 mod exit;
 mod files;
+mod handle_file;
 mod holder;
 mod local_run;
 mod not_granted;

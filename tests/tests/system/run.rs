@@ -6,6 +6,7 @@ mod job;
 mod loss;
 mod macos;
 mod signals;
+mod steps;
 mod watchdog;
 
 use anyhow::{Context as _, Result, ensure};

@@ -50,9 +50,11 @@ fn hide_unexpected_secret(error: &mut clap::Error) {
     }
 }
 
-/// Returns the words of `line` that are epochd's bearer tokens or JWTs, whichever flag they follow.
+/// Returns the words of `line` that are epochd's bearer tokens, grants' handles or JWTs, whichever
+/// flag they follow.
 fn tokens(line: &str) -> impl Iterator<Item = &str> {
-    let is_token = |word: &&str| word.starts_with("epochd_") || word.starts_with("eyJ");
+    let prefixes = ["epochd_", "epochd-grant:", "eyJ"];
+    let is_token = move |word: &&str| prefixes.iter().any(|prefix| word.starts_with(prefix));
     let words = line.split([' ', '=', ',', '\n', '\r']);
     words.filter(is_token).filter(|word| looks_secret(word))
 }

@@ -2,12 +2,16 @@
 
 mod settle;
 
-use epoch_core::{Epoch, Scope};
+use std::path::PathBuf;
+
+use epoch_client::Client;
+use epoch_core::{Epoch, GrantHandle, Scope};
 use epoch_proto::v1;
 
 use crate::args::{Globals, Redacted, SessionFlag, SignaturesArg};
-use crate::exit::CliResult;
-use crate::output::{pairs, remark_if_unknown};
+use crate::exit::{CliResult, SUPERSEDED};
+use crate::handle_file;
+use crate::output::{pairs, remark, remark_if_unknown};
 
 /// Names a grant.
 #[derive(Debug, clap::Args)]
@@ -21,19 +25,74 @@ pub(crate) struct GrantArgs {
     pub(crate) epoch: Epoch,
 }
 
-impl GrantArgs {
-    pub(crate) async fn release(self, cli: &Globals) -> CliResult {
-        let request = v1::ReleaseRequest {
-            scope: self.scope.into(),
-            epoch: self.epoch.get(),
-            session_id: self.session.id()?,
+const RELEASE_USAGE: &str = "\
+epochctl release [OPTIONS] --epoch <EPOCH> <SCOPE>
+       epochctl release [OPTIONS] --handle <FILE>";
+
+#[derive(Debug, clap::Args)]
+#[command(override_usage = RELEASE_USAGE)]
+pub(crate) struct ReleaseArgs {
+    /// The scope, such as reports/research-note.
+    #[arg(required_unless_present = "handle")]
+    scope: Option<Scope>,
+    #[command(flatten)]
+    session: SessionFlag,
+    /// The grant's epoch.
+    #[arg(long, required_unless_present = "handle")]
+    epoch: Option<Epoch>,
+    /// Release the grant whose handle is in FILE, as `run --detach` wrote it, and close its session.
+    /// The handle names the scope, the session and the epoch.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["scope", "epoch"])]
+    handle: Option<PathBuf>,
+}
+
+impl ReleaseArgs {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let answer = match (self.handle, self.scope, self.epoch) {
+            (Some(file), ..) => release_handle(&handle_file::read(&file)?, &cli.client()?).await?,
+            (None, Some(scope), Some(epoch)) => {
+                let request = v1::ReleaseRequest {
+                    scope: scope.into(),
+                    epoch: epoch.get(),
+                    session_id: self.session.id()?,
+                };
+                settle::release(&cli.client()?, request).await?
+            }
+            (None, ..) => unreachable!("clap requires a scope and an epoch, or --handle"),
         };
-        let answer = settle::release(&cli.client()?, request).await?;
         cli.printer.result(&answer, || match answer.released {
             true => "released",
             false => "it is free already",
         })
     }
+}
+
+/// Releases the grant, and then closes its session. The answer to a close alone would not say
+/// whether the grant was still held: its session outlives a revoke.
+async fn release_handle(handle: &GrantHandle, client: &Client) -> CliResult<v1::ReleaseResponse> {
+    let request = v1::ReleaseRequest {
+        scope: handle.scope().to_string(),
+        epoch: handle.epoch().get(),
+        session_id: handle.session_id().to_string(),
+    };
+    let answer = settle::release(client, request).await.map_err(|mut error| {
+        if error.code != SUPERSEDED {
+            return error;
+        }
+        error.message = format!(
+            "nothing was released: the grant of {} at epoch {} expired, was released or replaced, \
+             or belongs to another principal",
+            handle.scope(),
+            handle.epoch()
+        );
+        error.with_next_step("`epochctl history` shows how it ended")
+    })?;
+    if let Err(error) = client.release_grant(handle).await {
+        remark(format!(
+            "the grant's empty session expires by itself: {error}"
+        ));
+    }
+    Ok(answer)
 }
 
 #[derive(Debug, clap::Args)]

@@ -240,3 +240,32 @@ fn a_command_that_lists_takes_its_prefix_with_or_without_the_flag() {
 fn acquire_takes_its_scope_after_a_wait_without_a_value() {
     parse(&filled("acquire --wait jobs/7 --session SESSION")).unwrap();
 }
+
+#[test]
+fn the_commands_for_steps_refuse_flags_that_cannot_apply() {
+    for line in [
+        "run a --ttl 10m --wait --task t --attempt 1 --detach grant -- true",
+        "run --resume grant --grace 1s --task t --attempt 2 -- true",
+        "release --handle grant",
+    ] {
+        parse(line).unwrap();
+    }
+    for line in [
+        "run a --ttl 10m --detach grant --stall-limit 1m -- true",
+        "run a --ttl 10m --detach grant --open-id 2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11 -- true",
+        "run a --resume grant -- true",
+        "run --resume grant --detach grant -- true",
+        "run --resume grant --ttl 10m -- true",
+        "run --resume grant --wait -- true",
+        "run --resume grant --signatures 2 -- true",
+        "release a/b --handle grant",
+        "release --handle grant --epoch 42",
+    ] {
+        let kind = parse(line).unwrap_err().kind();
+        assert_eq!(kind, ErrorKind::ArgumentConflict, "{line}");
+    }
+    for line in ["run -- true", "release", "release --epoch 42"] {
+        let kind = parse(line).unwrap_err().kind();
+        assert_eq!(kind, ErrorKind::MissingRequiredArgument, "{line}");
+    }
+}

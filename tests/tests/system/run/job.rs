@@ -68,6 +68,16 @@ impl<'a> RunJob<'a> {
             "--ttl 10m"
         };
         let line = format!("run {} --holder runner {ttl} {flags} -- sh -c", self.scope);
+        self.in_folder(env, &line, script)
+    }
+
+    /// Spawns a script as a later step of the grant whose handle is in the file `grant`.
+    pub(super) fn resume(&self, flags: &str, script: &str) -> Result<Subprocess> {
+        let line = format!("run --resume grant {flags} -- sh -c");
+        Subprocess::spawn(&mut self.in_folder(None, &line, script)?)
+    }
+
+    fn in_folder(&self, env: Option<&str>, line: &str, script: &str) -> Result<Command> {
         let mut command = self.shell.command_under(env, line)?;
         command.arg(script).current_dir(&self.folder);
         // Use the job's folder as `TMPDIR`, because a `run` that is killed leaves its own folder

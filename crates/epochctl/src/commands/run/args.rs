@@ -1,17 +1,29 @@
 //! The arguments and the help of `run`.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use epoch_core::{Holder, OpenId, Scope};
 
 use crate::args::{AcquireFlags, AttemptFlags, ttl};
 
+const TTL_DEFAULT: Duration = Duration::from_secs(10);
+
+const USAGE: &str = "\
+epochctl run [OPTIONS] <SCOPE> -- <CMD>...
+       epochctl run [OPTIONS] --resume <FILE> -- <CMD>...";
+
 const DETAILS: &str = "\
 Examples:
   epochctl run reports/note -- ./write-report      # fails at once if the scope is held
   epochctl run reports/note --wait -- ./write-report
   epochctl run reports/note --wait 5m --holder worker-3 --ttl 30s -- ./write-report
+
+One grant for the steps of a pipeline:
+  epochctl run deploy/prod --ttl 10m --detach grant -- ./plan
+  epochctl run --resume grant -- ./apply
+  epochctl release --handle grant
 
 The command's environment:
   EPOCH, EPOCH_SCOPE   The grant's epoch and scope.
@@ -36,26 +48,29 @@ How the command is stopped:
 
 Exit codes:
   The command's own code, or 2 (wrong arguments), 124 (the scope was lost while the command ran),
-  125 (not acquired, or `run` itself failed), 126 (cannot execute) or 127 (command not found).";
+  125 (not acquired or resumed, or `run` itself failed), 126 (cannot execute) or
+  127 (command not found).";
 
 /// Hold a scope while a command runs.
 ///
 /// `run` acquires the scope, starts the command, renews the lease, and releases the scope when the
 /// command has ended. If the scope is lost, `run` stops the command.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = DETAILS)]
+#[command(override_usage = USAGE, after_long_help = DETAILS)]
 pub(crate) struct RunArgs {
     /// The scope, such as reports/research-note.
-    pub(super) scope: Scope,
+    #[arg(required_unless_present = "resume")]
+    pub(super) scope: Option<Scope>,
     #[command(flatten)]
     pub(super) flags: AcquireFlags,
     /// The name under which the scope is held. Default: HOST:PID, or PRINCIPAL/HOST:PID if the cluster
     /// has permissions. Required with --open-id.
     #[arg(long)]
     pub(super) holder: Option<Holder>,
-    /// The session's TTL: from 1s to 24h. With 6s or more, the command survives a crash of the leader.
-    #[arg(long, value_parser = ttl, default_value = "10s")]
-    pub(super) ttl: Duration,
+    /// The session's TTL: from 1s to 24h. Default: 10s. With 6s or more, the command survives a crash of
+    /// the leader.
+    #[arg(long, value_parser = ttl)]
+    pub(super) ttl: Option<Duration>,
     /// How long the command has between TERM and KILL. Default: 10s. If the lease is not renewed, the
     /// command has at most a quarter of the TTL. Once the scope is lost, it has at most 1s.
     #[arg(long, value_parser = epoch_proto::duration::parse, value_name = "DURATION")]
@@ -70,11 +85,28 @@ pub(crate) struct RunArgs {
     #[arg(long, env = "EPOCHCTL_OPEN_ID", hide_env_values = true)]
     #[arg(value_name = "UUID")]
     pub(super) open_id: Option<OpenId>,
+    /// If the command succeeds, leave the scope held, and write the grant's handle to FILE for later
+    /// steps. Needs --ttl, which is the longest pause between two steps.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["stall_limit", "open_id"])]
+    pub(super) detach: Option<PathBuf>,
+    /// Run the command under the grant whose handle is in FILE, and leave the scope held. If that
+    /// grant is lost, the command is not started. --task and --attempt name this step alone.
+    #[arg(long, value_name = "FILE", conflicts_with_all = [
+        "scope", "wait", "lock_delay", "metadata", "signatures", "audience", "holder", "ttl",
+        "stall_limit", "open_id", "detach",
+    ])]
+    pub(super) resume: Option<PathBuf>,
     #[command(flatten)]
     pub(super) attempt: AttemptFlags,
     /// The command and its arguments. No shell is involved.
     #[arg(last = true, required = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
+}
+
+impl RunArgs {
+    pub(super) fn ttl(&self) -> Duration {
+        self.ttl.unwrap_or(TTL_DEFAULT)
+    }
 }
 
 #[cfg(test)]
@@ -100,10 +132,10 @@ mod tests {
             let CtlCommand::Run(run) = args.command else {
                 panic!("not run")
             };
-            assert_eq!(run.scope.as_str(), scope, "{flags}");
+            assert_eq!(run.scope, scope.parse().ok(), "{flags}");
             assert_eq!(run.flags.wait, wait_s.map(Duration::from_secs), "{flags}");
             assert_eq!(run.command, ["cmd", "--wait", "jobs/7"], "{flags}");
-            assert_eq!((run.holder, run.ttl), (None, Duration::from_secs(10)));
+            assert_eq!((run.ttl(), run.holder), (Duration::from_secs(10), None));
         }
     }
 }

@@ -35,6 +35,13 @@ pub(super) fn not_acquired(error: Error) -> CliError {
     run_failed(error).with_next_step(next_step)
 }
 
+/// Returns the error for a grant that was lost between the command's end and the detach.
+pub(super) fn not_detached(error: Error) -> CliError {
+    CliError::from(error)
+        .with_code(RUN_LOST)
+        .with_next_step("the command has ended, but no later step can follow it; run it again")
+}
+
 pub(super) fn not_started(error: StartError) -> CliError {
     let (code, next_step) = match error {
         StartError::NoCommand => return CliError::usage(error, "name one after --"),

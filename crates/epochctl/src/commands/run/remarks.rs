@@ -49,8 +49,14 @@ pub(super) fn unwritable_files(error: &io::Error) {
     ));
 }
 
+pub(super) fn remark_on_grace(given: Option<Duration>, ttl: Duration) {
+    if let Some(warning) = grace_warning(given, ttl) {
+        remark(warning);
+    }
+}
+
 /// Returns a warning if `--grace` is longer than the TTL allows.
-pub(super) fn grace_warning(given: Option<Duration>, ttl: Duration) -> Option<String> {
+fn grace_warning(given: Option<Duration>, ttl: Duration) -> Option<String> {
     let grace = GracePeriod::new(given, ttl);
     let available = grace.before_expiry();
     let given = given.filter(|given| *given > available)?;

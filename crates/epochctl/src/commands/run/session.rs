@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use epoch_client::{Client, Error, Grant, OpenOptions, Session, v1};
+use epoch_core::Scope;
 use tokio::time::{sleep, timeout};
 
 use super::args::RunArgs;
@@ -25,6 +26,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct RunSession<'a> {
     client: &'a Client,
     args: &'a RunArgs,
+    scope: &'a Scope,
     session: Session,
     /// Whether this process may have queued a wait for the scope. If it has not, any queued wait of
     /// this session belongs to the worker's next process.
@@ -32,8 +34,12 @@ pub(super) struct RunSession<'a> {
 }
 
 impl<'a> RunSession<'a> {
-    pub(super) async fn open(client: &'a Client, args: &'a RunArgs) -> CliResult<Self> {
-        let mut options = OpenOptions::new(args.ttl);
+    pub(super) async fn open(
+        client: &'a Client,
+        args: &'a RunArgs,
+        scope: &'a Scope,
+    ) -> CliResult<Self> {
+        let mut options = OpenOptions::new(args.ttl());
         options.stall_limit = args.stall_limit;
         let holder = &match &args.holder {
             Some(given) => given.clone(),
@@ -50,6 +56,7 @@ impl<'a> RunSession<'a> {
         Ok(Self {
             client,
             args,
+            scope,
             session: opened.map_err(not_acquired)?,
             may_wait: AtomicBool::new(false),
         })
@@ -75,7 +82,7 @@ impl<'a> RunSession<'a> {
             () = progressing => unreachable!("the loop never ends"),
         };
         let wanted = Wanted {
-            scopes: std::slice::from_ref(&self.args.scope),
+            scopes: std::slice::from_ref(self.scope),
             wait: self.args.flags.wait,
             has_request_id: false,
         };
@@ -89,7 +96,7 @@ impl<'a> RunSession<'a> {
         let flags = &self.args.flags;
         let mut request = self
             .session
-            .request(&self.args.scope)
+            .request(self.scope)
             .audience(&flags.audience)
             .metadata(flags.metadata.as_str())
             .signatures(flags.signed.signatures);
@@ -140,7 +147,7 @@ impl<'a> RunSession<'a> {
 
     async fn cancel_waits(&self) -> Result<(), Error> {
         let mut waits = self.session.waits().await?;
-        waits.retain(|wait| wait.scope == self.args.scope);
+        waits.retain(|wait| wait.scope == *self.scope);
         for wait in waits {
             let request = v1::CancelWaitRequest {
                 scope: wait.scope.into(),
