@@ -19,6 +19,8 @@ pub(crate) struct Attempts {
     /// The calls that got `SESSION_EXPIRED`, with the time of the refusal. No such call is made
     /// after its session was closed.
     pub(crate) ends: Vec<(TaskAttempt, SessionHash, Millis)>,
+    /// The leases that users of the client library relied on.
+    pub(crate) believed: Vec<KeepaliveAck>,
     answered: Vec<AttemptSuccess>,
     /// The answered opens and grants once more, but with each call's log index in place of its
     /// start and end times.
@@ -55,6 +57,7 @@ impl Attempts {
                 sent_ms: renewal.sent,
                 ttl_ms: ttl - DRIFT,
             })
+            .chain(self.believed.iter().cloned())
             .collect();
         let unexplained = self
             .ends

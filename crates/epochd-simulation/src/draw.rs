@@ -11,6 +11,7 @@ use fastrand::Rng;
 
 use crate::Millis;
 use crate::scenario::{Fault, FaultKind, Moment, NEVER, Pace, Scenario, Target};
+use crate::steps::STEP_WORKERS;
 
 /// Temporary faults begin and end between these times.
 const FAULTS: Range<Millis> = 2_000..10_000;
@@ -59,6 +60,9 @@ impl Scenario {
         scenario.has_jobs = random.bool();
         scenario.work.writes = pick(random, &[0, 0, 0, 2, 2, 2, 2, 50]);
         scenario.has_copies = random.bool();
+        if random.bool() {
+            add_steps(random, &mut scenario);
+        }
         scenario
     }
 }
@@ -253,6 +257,16 @@ fn add_laggard(random: &mut Rng, scenario: &mut Scenario) {
         away.of(laggard, 1_500..random.u64(7_000..8_500)),
         pick(random, &kinds).of(Target::At(Moment::Installing), 0..random.u64(1..1_000)),
     ]);
+}
+
+/// Adds grants that span steps, and pauses or cuts off some of their processes.
+fn add_steps(random: &mut Rng, scenario: &mut Scenario) {
+    scenario.has_steps = true;
+    for _ in 0..random.u8(0..=2) {
+        let worker = Target::StepWorker(random.u64(0..=STEP_WORKERS));
+        let kind = pick(random, &[FaultKind::Pause, FaultKind::Isolate]);
+        scenario.faults.push(kind.of(worker, during(random)));
+    }
 }
 
 /// Adds faults that never end, mostly on a minority of the nodes. If all nodes have such a fault,

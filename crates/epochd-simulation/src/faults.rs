@@ -88,6 +88,7 @@ impl World<'_> {
             Target::Node(node) => vec![node],
             Target::All => self.nodes.keys().copied().collect(),
             Target::Worker(number) => vec![FIRST_WORKER + number],
+            Target::StepWorker(number) => vec![self.step_engine + number],
             Target::At(_) => unreachable!("`aim` names the node"),
         };
         tracing::info!(?machines, "begins: {:?}", fault.kind);

@@ -19,6 +19,7 @@
 //! | `copies.rs` | A proxy that repeats their calls late. |
 //! | `tenants.rs`, `hoarder.rs`, `probe.rs` | Clients that make single calls, through `caller.rs`. |
 //! | `jobs.rs`, `attempts.rs` | A job queue that delivers tasks repeatedly; the checks of what their attempts saw. |
+//! | `steps.rs` | An engine whose runs hold a grant across steps, which other processes resume. |
 //! | `one_call.rs` | Workers that repeat the call that opens and acquires, and the check of their epochs. |
 //! | `recording.rs` | What happened in a run, and the checks of the promises. |
 //! | `operations.rs`, `model.rs`, `ledger.rs` | The tenants' calls; what they should do; the comparison. |
@@ -49,6 +50,7 @@ mod random;
 mod recording;
 mod restore;
 mod scenario;
+mod steps;
 mod tenants;
 mod tests;
 mod workers;

@@ -54,6 +54,15 @@ fn with_jobs() -> Scenario {
     }
 }
 
+/// Builds a scenario in which only grants that span steps are taken.
+fn with_steps() -> Scenario {
+    Scenario {
+        workers: 0,
+        has_steps: true,
+        ..idle(12_000, [])
+    }
+}
+
 fn is_found(bug: Bug, scenario: &Scenario, broken: &str) {
     if let Err(why) = run(scenario, None) {
         panic!("without {bug:?}: {why}");
@@ -155,6 +164,8 @@ bugs! {
 
     late_attempt_accepted: LateAttemptAccepted, "opened a session after attempt", with_jobs();
     stuck_attempt_stays: StuckAttemptStays, "P7", with_jobs();
+    replaced_run_is_resumed: StuckAttemptStays, "P7", with_steps();
+    keepalive_of_a_step_ignored: KeepaliveIgnored, EARLY_LOSS, with_steps();
     equal_attempt_replaces: EqualAttemptReplaces, EARLY_LOSS, with_jobs();
 
     keepalive_ignored: KeepaliveIgnored, EARLY_LOSS, idle(4_000, []);

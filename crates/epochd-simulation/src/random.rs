@@ -37,6 +37,11 @@ const RARE: &[&str] = &[
     "a late copy of a call",
     "a record write by the Holder",
     "a record write by the Helper",
+    "a record write by the Step",
+    "a grant that is resumed",
+    "a resume that is refused",
+    "a step that loses its grant",
+    "a grant that is released by its handle",
     "service beside a lasting fault",
     "a lasting outage",
     "Acquire: AlreadyHeld",
@@ -150,6 +155,7 @@ fn a_seed_repeats_exactly() {
         faults: Vec::new(),
         is_probed: false,
         has_jobs: true,
+        has_steps: true,
         has_copies: true,
         ..scenarios
             .find(|scenario| scenario.tenants > 0 && scenario.commit_time() < 20)

@@ -24,6 +24,7 @@ use crate::constants::{FIRST_WALL, INCARNATION, WORK_PREFIX};
 use crate::ledger::Ledger;
 use crate::one_call::{self, OneCallGrants};
 use crate::raft_rules::RaftRules;
+use crate::steps::Steps;
 use crate::writes::Writes;
 
 /// The most grants that may end in one log entry.
@@ -63,6 +64,7 @@ pub(crate) struct Recording {
     pub(crate) ledger: Ledger,
     pub(crate) attempts: Attempts,
     pub(crate) one_call: OneCallGrants,
+    pub(crate) steps: Steps,
     pub(crate) writes: Writes,
     pub(crate) probes: Probes,
     /// The operator's last backup.
@@ -250,14 +252,21 @@ impl Recording {
 
     /// Checks promise P4: each certificate verifies, and names its grant's position in the log.
     /// Checks P5: a resource that sees the certificates in order accepts each new holder's
-    /// certificate, and from then on refuses the earlier ones.
+    /// certificate, and from then on refuses the earlier ones. No resume returns the certificate of
+    /// a grant that such a resource had already refused.
     pub(crate) fn check_certificates(
         &self,
         verifier: &Verifier,
         has_rollback: bool,
     ) -> Result<(), String> {
         let mut fences: BTreeMap<&Scope, (Fence, Millis)> = BTreeMap::new();
-        for (answered, certificate) in self.answered.iter().zip(&self.certificates) {
+        let acquired = self.answered.iter().zip(&self.certificates);
+        let acquired = acquired.map(|(answered, certificate)| (answered, certificate, false));
+        let resumed = self.steps.resumed.iter();
+        let resumed = resumed.map(|(answered, certificate)| (answered, certificate, true));
+        let mut all: Vec<_> = acquired.chain(resumed).collect();
+        all.sort_by_key(|(answered, ..)| answered.returned);
+        for (answered, certificate, is_resumed) in all {
             let AnsweredGrant {
                 grant,
                 sent,
@@ -271,6 +280,9 @@ impl Recording {
             let fence = fences.get(&grant.scope);
             match decide_advance(&grant.scope, fence.map(|fence| &fence.0), &verified) {
                 Advance::Raise(raised) => drop(fences.insert(&grant.scope, (raised, *returned))),
+                Advance::Unchanged if is_resumed => {}
+                // A rollback can make an ended grant current again.
+                _ if is_resumed && has_rollback => {}
                 _ if fence.is_some_and(|(_, raised)| raised < sent) => {
                     return Err(format!(
                         "P5 is broken: {grant} does not fence its predecessor"
@@ -286,6 +298,7 @@ impl Recording {
     /// must not believe that its lease has time left.
     pub(crate) fn check_expiries(&mut self, now: Millis) -> Result<(), String> {
         for key in self.expired.drain(..) {
+            self.steps.expired(key, now);
             if let Some(held) = self.sessions.remove(&key) {
                 let session = held.hash();
                 let ttl_ms = clock::ms(held.left());
@@ -332,6 +345,10 @@ impl Recording {
     /// request ids follow the real clock.
     pub(crate) fn forget_what_varies(&mut self) {
         self.certificates.clear();
+        self.steps
+            .resumed
+            .iter_mut()
+            .for_each(|(_, certificate)| *certificate = Arc::default());
         self.backup = None;
         self.hashes.clear();
     }

@@ -47,6 +47,8 @@ pub(crate) enum Target {
     /// All nodes.
     All,
     Worker(u64),
+    /// A process of `steps.rs`: the engine is 0, and its step workers follow.
+    StepWorker(u64),
     /// The fault waits for the next node that reaches this moment. Each moment triggers one fault.
     At(Moment),
 }
@@ -165,6 +167,8 @@ pub(crate) struct Scenario {
     /// Whether the run has a job queue that opens sessions for its tasks' attempts, and workers
     /// that open a session and acquire a scope in one call.
     pub(crate) has_jobs: bool,
+    /// Whether the run has an engine whose grants span steps in several processes.
+    pub(crate) has_steps: bool,
     /// Whether a proxy repeats some of the workers' calls late.
     pub(crate) has_copies: bool,
     pub(crate) faults: Vec<Fault>,
@@ -205,6 +209,7 @@ impl Scenario {
             tenants: 0,
             has_hoarder: false,
             has_jobs: false,
+            has_steps: false,
             has_copies: false,
             faults: Vec::new(),
             ends,
@@ -225,6 +230,12 @@ impl Scenario {
             .max_by_key(|(at, _)| *at)
             .map_or(self.pace, |change| change.1);
         last.round_trip + last.jitter * 2 + last.flush + self.flush_jitter
+    }
+
+    /// The TTL of the grants that span steps. It is short, so that a run has room for pauses of
+    /// about that length.
+    pub(crate) fn steps_ttl(&self) -> Millis {
+        (self.commit_time() * 8).max(1_500)
     }
 
     fn has(&self, is_wanted: impl Fn(FaultKind) -> bool) -> bool {

@@ -26,7 +26,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// How far the clock of a worker's second process is ahead.
 const HELPER_AHEAD: [Millis; 2] = [0, 5_000];
 
-fn connect(caller: &Caller) -> Client {
+pub(crate) fn connect(caller: &Caller) -> Client {
     connect_ahead(caller, 0)
 }
 
@@ -134,15 +134,7 @@ async fn take_a_scope(
         never = reading => never,
         grant = request.send() => grant?,
     };
-    let answered = AnsweredGrant {
-        grant: record_receipt(&grant, Release::NotSent),
-        sent,
-        returned: network.now(),
-    };
-    recording::with(|recording| {
-        recording.answered.push(answered);
-        recording.certificates.push(grant.certificate());
-    });
+    record_acquired(network, &grant, sent);
     if work.writes > 0 {
         write_records(network, &grant, helper, work).await;
     }
@@ -159,6 +151,29 @@ async fn take_a_scope(
     Ok(())
 }
 
+/// Records the answer to an acquire that was sent at the time `sent`.
+pub(crate) fn record_acquired(network: &Network, grant: &Grant, sent: Millis) -> LoggedGrant {
+    let logged = record_receipt(grant, Release::NotSent);
+    let answered = AnsweredGrant {
+        grant: logged.clone(),
+        sent,
+        returned: network.now(),
+    };
+    recording::with(|recording| {
+        recording.answered.push(answered);
+        recording.certificates.push(grant.certificate());
+    });
+    logged
+}
+
+/// Records how far the release of a grant that has a receipt has come.
+pub(crate) fn record_release(grant: &LoggedGrant, release: Release) {
+    recording::with(|recording| {
+        let known = recording.receipts.get_mut(grant).unwrap();
+        known.release = release.max(known.release);
+    });
+}
+
 /// Records that the worker has a grant, and how far its release has come.
 fn record_receipt(grant: &Grant, release: Release) -> LoggedGrant {
     let logged = LoggedGrant {
@@ -171,9 +186,9 @@ fn record_receipt(grant: &Grant, release: Release) -> LoggedGrant {
     recording::with(|recording| {
         let known = recording.receipts.entry(logged.clone());
         let position = grant.position();
-        let known = known.or_insert(Receipt { position, release });
-        known.release = release.max(known.release);
+        known.or_insert(Receipt { position, release });
     });
+    record_release(&logged, release);
     logged
 }
 

@@ -11,6 +11,7 @@ use epochd_consensus::{AppliedEntry, Inspection};
 use epochd_node::bootstrap::BootstrapFile;
 use epochd_store::SimFs;
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 
 use crate::caller::Caller;
 use crate::cluster::{self, NodeMachine};
@@ -20,7 +21,7 @@ use crate::process::{Process, STOPS};
 use crate::recording::{self, Recording};
 use crate::scenario::{Fault, Moment, Pace, Scenario};
 use crate::tenants::{self, Board, Tenant};
-use crate::{MachineId, Millis, copies, history, hoarder, jobs, one_call, workers};
+use crate::{MachineId, Millis, copies, history, hoarder, jobs, one_call, steps, workers};
 
 /// A node stops if a majority has lost entries that the node has applied. Its message then contains
 /// this text.
@@ -57,6 +58,7 @@ pub(crate) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<Recording, St
             recording.check_retries()?;
             recording.one_call.check()?;
             recording.attempts.check(scenario.work.ttl)?;
+            recording.steps.attempts.check(scenario.steps_ttl())?;
             recording.reached.extend(recording.attempts.reached());
         }
         let verifier = cluster::verifier(world.nodes.keys().copied(), &world.restored_keys);
@@ -107,6 +109,8 @@ pub(crate) struct World<'a> {
     pub(crate) pace: Pace,
     pub(crate) nodes: BTreeMap<NodeId, NodeMachine>,
     pub(crate) clients: BTreeMap<MachineId, Process>,
+    /// The machine of the engine in `steps.rs`, if the scenario has one.
+    pub(crate) step_engine: MachineId,
     /// The faults that have not begun.
     pub(crate) planned: Vec<Fault>,
     pub(crate) active: Vec<ActiveFault>,
@@ -130,6 +134,7 @@ impl<'a> World<'a> {
             pace: scenario.pace,
             nodes: BTreeMap::new(),
             clients: BTreeMap::new(),
+            step_engine: 0,
             planned: scenario.faults.clone(),
             active: Vec::new(),
             joining: Arc::default(),
@@ -163,8 +168,23 @@ impl<'a> World<'a> {
             world.network.links().copied = FIRST_WORKER..FIRST_WORKER + scenario.workers;
             world.add_client(|caller| copies::repeat(caller, until));
         }
+        if scenario.has_steps {
+            world.add_step_engine();
+        }
         world.apply_faults();
         world
+    }
+
+    fn add_step_engine(&mut self) {
+        let ttl = self.scenario.steps_ttl();
+        let until = self.scenario.ends;
+        let channels = (0..steps::STEP_WORKERS).map(|_| mpsc::unbounded_channel());
+        let (workers, orders): (Vec<_>, Vec<_>) = channels.unzip();
+        self.step_engine = FIRST_WORKER + self.clients.len() as u64;
+        self.add_client(|caller| steps::start_runs(caller, workers, ttl, until));
+        for orders in orders {
+            self.add_client(|caller| steps::work(caller, orders));
+        }
     }
 
     fn add_node(&mut self, bootstrap: BootstrapFile) {

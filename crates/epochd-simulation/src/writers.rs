@@ -53,6 +53,14 @@ async fn as_holder(grant: &Grant) {
     recorded(grant, Writer::Holder, effect, Box::pin(write(effect))).await;
 }
 
+/// Writes the record of a resumed grant once.
+pub(crate) async fn write_as_step(grant: &Grant) {
+    let number = fastrand::u64(..);
+    let put = grant.put_record(number.to_le_bytes(), RecordOptions::default());
+    let write = Box::pin(async { Ok(put.await?.revision) });
+    recorded(grant, Writer::Step, Effect::Put(number), write).await;
+}
+
 async fn as_helper(grant: &Grant, helper: &Client) {
     let number = fastrand::u64(..);
     let request = v1::PutRecordRequest {

@@ -22,6 +22,8 @@ pub(crate) enum Writer {
     /// abandons.
     Holder,
     Helper,
+    /// A step that has resumed the grant. Other steps may write at the same time.
+    Step,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -106,6 +108,26 @@ impl Writes {
         for check in [GrantWrites::check_once, GrantWrites::check_order] {
             for ((scope, epoch), writes) in &self.grants {
                 check(writes).map_err(|why| format!("in {scope} at epoch {epoch}, {why}"))?;
+            }
+        }
+        self.check_epochs()
+    }
+
+    /// Checks promise P5 for records: no write takes effect after a write of a higher epoch.
+    fn check_epochs(&self) -> Result<(), String> {
+        let mut newest = BTreeMap::new();
+        for ((scope, epoch), writes) in &self.grants {
+            let answered = writes
+                .calls
+                .iter()
+                .filter(|call| call.effect != Effect::Delete);
+            let revisions: BTreeSet<_> = answered.filter_map(WriteCall::revision).collect();
+            if let Some(last) = revisions.last()
+                && newest.insert(scope, *last) >= revisions.first().copied()
+            {
+                return Err(format!(
+                    "P5 is broken: {scope} has a late write below epoch {epoch}"
+                ));
             }
         }
         Ok(())
