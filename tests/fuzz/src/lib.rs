@@ -35,7 +35,7 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 29] = [
+pub const TARGETS: [(&str, FuzzTarget); 30] = [
     ("address_file", epochd_consensus::fuzz_address_file),
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
@@ -45,6 +45,7 @@ pub const TARGETS: [(&str, FuzzTarget); 29] = [
     ("database_url", stored::database_url),
     ("enrolment", signed::enrolment),
     ("gateway", epoch_gateway::fuzz::parse),
+    ("grant_handle", stored::grant_handle),
     ("grpc", requests::grpc),
     ("history_archive", history::archive),
     ("history_block", history::block),

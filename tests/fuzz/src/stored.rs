@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use epoch_core::{KeySet, RootKey, Trust, to_utf8};
+use epoch_core::{GrantHandle, KeySet, RootKey, Trust, to_utf8};
 use epoch_guard::document;
 use epoch_guard::object::Listing;
 use epoch_guard::postgres::split_hosts;
@@ -80,6 +80,20 @@ pub(crate) fn join_token(input: &[u8]) -> bool {
         return false;
     };
     assert_eq!(JoinToken::parse(&token.to_text()).ok(), Some(token));
+    true
+}
+
+/// A grant's handle. The input is tried as the whole text, and as the JSON within it.
+pub(crate) fn grant_handle(input: &[u8]) -> bool {
+    let whole = String::from_utf8_lossy(input).parse::<GrantHandle>();
+    let wrapped = format!("epochd-grant:{}", URL_SAFE_NO_PAD.encode(input));
+    let Ok(handle) = whole.or_else(|_| wrapped.parse()) else {
+        return false;
+    };
+    let text = handle.to_string();
+    let is_shell_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-_:".contains(&byte);
+    assert!(text.bytes().all(is_shell_safe));
+    assert_eq!(text.parse(), Ok(handle));
     true
 }
 

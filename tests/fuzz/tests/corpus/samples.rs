@@ -6,8 +6,8 @@ mod requests;
 use std::num::NonZeroU64;
 
 use epoch_core::{
-    BundleKey, OpenId, Principal, RequestId, RootKey, Scope, SessionId, SignedBundle, Statement,
-    StatementKind, TextKind, Validity,
+    BundleKey, Epoch, GrantHandle, OpenId, Principal, RequestId, RootKey, Scope, SessionId,
+    SignedBundle, Statement, StatementKind, TextKind, Validity,
 };
 use epoch_fuzz::world::{
     self, HOLDER, METHOD, NOW_S, ROOT, URL, cluster, forged, holder, incarnation, key, key_set,
@@ -40,6 +40,22 @@ fn sample(target: &'static str, name: &str, content: impl AsRef<[u8]>) -> Sample
     (target, name.to_owned(), content.as_ref().to_vec())
 }
 
+fn handles() -> [Sample; 3] {
+    let session = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11.42.0";
+    let full = format!(
+        r#"{{"session_id":"{session}","scope":"a/b","epoch":42,"audience":["db"],"signatures":2}}"#
+    );
+    let twice = full.replace("signatures", "epoch");
+    let scope = Scope::parse("a").unwrap();
+    let epoch = Epoch::new(1).unwrap();
+    let plain = GrantHandle::new(session.parse().unwrap(), scope, epoch, Vec::new(), 1);
+    [
+        sample("grant_handle", "valid-text", format!("\u{feff}{plain}\r\n")),
+        sample("grant_handle", "valid-json", full),
+        sample("grant_handle", "refused-epoch-twice", twice),
+    ]
+}
+
 pub(crate) fn all() -> Vec<Sample> {
     let mut all = certificates();
     all.extend(bundles());
@@ -47,6 +63,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(proofs());
     all.extend(files());
     all.extend(fences());
+    all.extend(handles());
     let cluster = Uuid::from_u128(1);
     let incarnation = Uuid::from_u128(2);
     let name = epoch_proto::ClusterName {
@@ -312,7 +329,7 @@ fn batches() -> Vec<Sample> {
 fn commands_of_sessions() -> Vec<Command> {
     let scope = || Scope::parse("reports/research-note").unwrap();
     let request_id = RequestId::new(9).unwrap();
-    let epoch = epoch_core::Epoch::new(1 << 50).unwrap();
+    let epoch = Epoch::new(1 << 50).unwrap();
     let terms = || GrantTerms {
         lock_delay: LockDelay::from_ms(1_000).unwrap(),
         metadata: Metadata::new("run 7").unwrap(),
