@@ -1,5 +1,5 @@
-//! Tests the Python package on Temporal and Celery. It runs the package's `tests/jobs`, which start
-//! their own servers.
+//! Tests the Python package on Temporal, Celery and DBOS. It runs the package's `tests/jobs`, which
+//! start their own servers.
 
 use anyhow::Result;
 use epoch_tests::binaries::{binary, installed};
@@ -28,7 +28,7 @@ mod slow {
 
     #[tokio::test]
     #[ignore = "needs tools (python, postgres, temporal, valkey): run scripts/test slow"]
-    async fn every_fault_leaves_one_effect_on_temporal_and_celery() -> Result<()> {
+    async fn every_fault_leaves_one_effect_on_temporal_celery_and_dbos() -> Result<()> {
         let mut python = Python::without_cluster()?;
         let valkey = installed("valkey/bin/valkey-server")?;
         python.command.env("VALKEY_BIN", valkey);

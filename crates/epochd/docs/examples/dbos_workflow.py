@@ -1,0 +1,76 @@
+"""A DBOS workflow that holds its scope across steps: python dbos_workflow.py WORKFLOW_ID REPORT_ID.
+
+It needs DATABASE_URL and DBOS_SYSTEM_DATABASE_URL. After a crash, run the same command again.
+"""
+
+import os
+import sys
+
+import epochd
+import psycopg
+from dbos import DBOS, SetWorkflowID
+
+#: The TTL must be longer than any pause between two steps, and than a restart after a crash.
+TTL = os.environ.get("TTL", "5m")
+DATABASE_URL = os.environ["DATABASE_URL"]
+
+client = epochd.connect()
+step = DBOS.step(
+    retries_allowed=True,
+    max_attempts=12,
+    # A lost grant never comes back, and what the workflow has read is stale.
+    should_retry=lambda error: not isinstance(error, epochd.GrantLost),
+)
+
+
+@step
+def acquire(id: str) -> str:
+    db = psycopg.connect(DATABASE_URL)
+    with db, client.grant(f"reports/{id}", ttl=TTL, wait="1h", barriers=[db]) as g:
+        return g.detach()
+
+
+@step
+def draft(handle: str, id: str) -> str:
+    with client.resume(handle), psycopg.connect(DATABASE_URL) as db:
+        earlier = db.execute("SELECT FROM report WHERE id = %s", [id]).rowcount
+        return f"edition {earlier + 1}"  # the slow work goes here
+
+
+@step
+def save(handle: str, id: str, body: str) -> None:
+    with client.resume(handle) as g, psycopg.connect(DATABASE_URL) as db:
+        intent = f"{g.epoch}:{DBOS.step_id}"  # the epoch stands for this run
+        with g.transaction(db, intent=intent) as admission:
+            if not admission.replayed:
+                db.execute("INSERT INTO report VALUES (%s, %s)", (id, body))
+
+
+@step
+def release(handle: str) -> None:
+    client.release(handle)
+
+
+@DBOS.workflow()
+def write_report(id: str) -> None:
+    handle = acquire(id)
+    try:
+        save(handle, id, draft(handle, id))
+    except Exception:  # not `finally`: DBOS also unwinds a workflow that goes on elsewhere
+        release(handle)
+        raise
+    release(handle)
+
+
+def main(workflow_id: str, id: str) -> None:
+    DBOS(config={"name": "reports", "system_database_url": os.environ["DBOS_SYSTEM_DATABASE_URL"]})
+    DBOS.launch()
+    try:
+        with SetWorkflowID(workflow_id):
+            DBOS.start_workflow(write_report, id).get_result()
+    finally:
+        DBOS.destroy()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
