@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import importlib
 import json
 import math
 import uuid
@@ -12,7 +13,6 @@ from typing import Any
 
 import psycopg
 import pytest
-import three_steps
 from databases import Database, entered
 from support import PATIENCE, TESTS, epochctl, holder_of, in_event_loop, revoke, until, waiting_for
 
@@ -36,6 +36,8 @@ def detached(client: epochd.Client, scope: str, **options: Any) -> str:
 def test_the_example_keeps_one_epoch_until_its_last_step(
     database_url: str, report_id: str, scope: str
 ) -> None:
+    # The example connects when it is imported, and other tests expect no second open client.
+    three_steps = importlib.import_module("three_steps")
     with psycopg.connect(database_url, autocommit=True) as db, three_steps.client:
         handle = three_steps.begin(db, report_id)
         epoch = epochctl("get", scope)["epoch"]

@@ -36,11 +36,15 @@ class Canceller:
         when_done(self._lease.lost, self._follow_loss)
 
     def _follow_loss(self) -> None:
-        if self._task() is not None:
-            self._lease.commits.doubt_own()
+        if self._task() is None:
+            return
+        self._lease.commits.doubt_own()
+        deadline = time.monotonic() + _COMMIT_SECONDS_MAX
+        if self._lease.commits.has_own:
             # Let a task whose own COMMIT was just answered run first, so that it sees the answer.
-            deadline = time.monotonic() + _COMMIT_SECONDS_MAX
             asyncio.get_running_loop().call_soon(self._cancel_after_commits, deadline)
+        else:
+            self._cancel_after_commits(deadline)
 
     def _cancel_after_commits(self, deadline: float) -> None:
         if self._lease.commits.is_running and time.monotonic() < deadline:

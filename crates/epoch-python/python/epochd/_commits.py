@@ -40,6 +40,11 @@ class Commits:
         """Whether a cancellation of the block would interrupt a COMMIT."""
         return bool(self._running)
 
+    @property
+    def has_own(self) -> bool:
+        """Whether the block has admitted an async transaction that the application commits."""
+        return bool(self._own)
+
     def enter(self) -> None:
         """Makes `is_running` cover the commits of the calling task, and of tasks that it starts."""
         _enclosing.set((*_enclosing.get(), self))
