@@ -79,7 +79,7 @@ async def _step(script: Script, name: str) -> Any:
     return await workflow.execute_activity(script.activity, name, activity_id=name, **options)
 
 
-@workflow.defn(failure_exception_types=[epochd.UsageError])
+@workflow.defn
 class Misuse:
     @workflow.run
     async def run(self, how: str) -> None:

@@ -263,7 +263,13 @@ async def test_two_blocks_of_one_run_take_turns() -> None:
 async def test_a_misuse_in_workflow_code_raises_at_once(how: str, has_plugin: bool) -> None:
     async with (
         run_stage() as stage,
-        Worker(stage.temporal, task_queue="plain", workflows=[Misuse], debug_mode=True),
+        Worker(
+            stage.temporal,
+            task_queue="plain",
+            workflows=[Misuse],
+            workflow_failure_exception_types=[epochd.UsageError],
+            debug_mode=True,
+        ),
     ):
         queue = stage.queue if has_plugin else "plain"
         run = await stage.temporal.start_workflow(Misuse.run, how, id=stage.id, task_queue=queue)

@@ -19,6 +19,7 @@ except ImportError as error:
     raise ImportError(f"{error}; epochd.temporal needs the package's extra [temporal]") from error
 
 from .._client import Client, barrier_targets
+from .._errors import UsageError
 from ._activity import ActivityInbound
 from ._attempts import attempt_of
 from ._grant_activities import Barriers, GrantActivities
@@ -42,7 +43,13 @@ class EpochdPlugin(SimplePlugin):
     """
 
     def __init__(self, *, client: Client | None = None, barriers: Barriers | None = None) -> None:
-        super().__init__("epochd", interceptors=[_Interceptor()], workflow_runner=_passed_through)
+        super().__init__(
+            "epochd",
+            interceptors=[_Interceptor()],
+            workflow_runner=_passed_through,
+            # Otherwise only the workflow task would fail, and the run's caller would wait forever.
+            workflow_failure_exception_types=[UsageError],
+        )
         self._client = client
         is_list = barriers is not None and not callable(barriers)
         self._barriers = barrier_targets(barriers) if is_list else barriers
