@@ -191,7 +191,7 @@
 //! let grant = session.acquire(&"customers/7".parse()?).await?;
 //! let charged = charge(&grant, &intent).await;
 //! match session.replaced_by().await? {
-//!     // Report neither success nor failure: the job belongs to that attempt now.
+//!     // Do not acknowledge the job: it belongs to that attempt now.
 //!     Some(newer) => println!("replaced by attempt {newer}"),
 //!     None => report_to_the_queue(charged),
 //! }

@@ -109,7 +109,7 @@ export class Superseded extends Refused {
 }
 
 /**
- * A higher attempt of the task has begun. Stop, and report nothing for the job. This error is also a
+ * A higher attempt of the task has begun. Stop, and do not acknowledge the job. This error is also a
  * `GrantLost`.
  *
  * After a loss, the block's end and `g.transaction` query the cluster for up to 3 s to detect this cause.

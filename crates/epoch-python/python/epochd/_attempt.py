@@ -150,7 +150,7 @@ class Attempt:
         """Builds `AttemptReplaced`. If `cause` is a guard's refusal, its details are copied."""
         message = (
             f"ATTEMPT_REPLACED: {self} was replaced by attempt {self.replaced_by}; stop, and "
-            "report neither success nor failure to the job system"
+            "leave the job to that one"
         )
         detail = {"reason": "ATTEMPT_REPLACED", "replaced_by": self.replaced_by}
         earlier = cause.detail if isinstance(cause, GrantLost) else {}

@@ -274,5 +274,8 @@ def ambient_client() -> Client:
         return _entered.get()[-1]
     clients = list(_connected)
     if len(clients) > 1:
-        raise UsageError(f"{len(clients)} clients are open; say which one with @fenced(client=...)")
+        raise UsageError(
+            f"{len(clients)} clients are open; say which one with @fenced(client=...), or in "
+            "Temporal with EpochdPlugin(client=...)"
+        )
     return clients[0] if clients else _default_client()

@@ -119,7 +119,7 @@ class Superseded(Refused, GrantLost):
 
 
 class AttemptReplaced(Superseded):
-    """A higher attempt of the task has started. Stop, and report nothing to the job system."""
+    """A higher attempt of the task has started. Stop, and do not acknowledge the job."""
 
     @property
     def replaced_by(self) -> int:
