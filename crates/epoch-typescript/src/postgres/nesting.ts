@@ -9,7 +9,7 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { after, nowMs, pause } from '../clock.js';
-import { UsageError } from '../errors.js';
+import { type EpochError, Unavailable, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import type { TransactionIdentity } from './guard.js';
 import type { Database } from './types.js';
@@ -68,16 +68,18 @@ function openBlocks(): Admitted[] {
 export class FenceWait {
   readonly #lease: Lease;
   readonly #db: Database | undefined;
+  readonly #isBarrier: boolean;
   readonly #blocks = openBlocks();
   readonly #startedMs = nowMs();
   /** The call's own transaction. It is undefined until the call has a connection. */
   #identity: TransactionIdentity | undefined;
-  #stall: UsageError | undefined;
+  #stall: EpochError | undefined;
   #cancelTimer: (() => void) | undefined;
 
-  constructor(lease: Lease, db?: Database) {
+  constructor(lease: Lease, db?: Database, { isBarrier = false } = {}) {
     this.#lease = lease;
     this.#db = db;
+    this.#isBarrier = isBarrier;
   }
 
   /** Records the call's transaction. Call this before the statement that locks the fence. */
@@ -127,7 +129,7 @@ export class FenceWait {
     }
   }
 
-  #findStall(): UsageError | undefined {
+  #findStall(): EpochError | undefined {
     for (const holder of this.#holders()) {
       const isSameDatabase = this.#identity !== undefined || holder.db === this.#db;
       const limitMs = isSameDatabase && this.#blocks.includes(holder) ? idleLimitsMs.inside : idleLimitsMs.beside;
@@ -138,10 +140,22 @@ export class FenceWait {
           "so use that transaction's `tx`, or make the call after it",
       );
     }
-    if (this.#identity || !this.#blocks.some((block) => this.#hasWaited(block, idleLimitsMs.beside))) return undefined;
-    return new UsageError(
-      `this call got no connection in ${idleLimitsMs.beside} ms, and the transaction that it is inside may have the ` +
-        "pool's last; call `await grant.admit(tx)` in that transaction, or make the call after it",
+    return this.#identity ? undefined : this.#findStarvation();
+  }
+
+  /** Returns an error if the call has no connection yet, and those who have the pool's may be waiting for this call. */
+  #findStarvation(): EpochError | undefined {
+    const limitMs = idleLimitsMs.beside;
+    if (this.#blocks.some((block) => this.#hasWaited(block, limitMs))) {
+      return new UsageError(
+        `this call got no connection in ${limitMs} ms, and the transaction that it is inside may have the ` +
+          "pool's last; call `await grant.admit(tx)` in that transaction, or make the call after it",
+      );
+    }
+    if (!this.#isBarrier || this.#blocks.length > 0 || nowMs() - this.#startedMs < limitMs) return undefined;
+    return new Unavailable(
+      `the barrier of ${JSON.stringify(this.#lease.scope)} got no connection in ${limitMs} ms; workers that wait for ` +
+        "the scope may have all of the pool's, so take a connection only inside the grant's block",
     );
   }
 

@@ -2,7 +2,6 @@
 
 import { EpochError, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
-import { unlessAborted } from '../signals.js';
 import { checkOptions, kindOf } from '../values.js';
 import { type Driver, findConnection, type Query, unsupported } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
@@ -33,12 +32,13 @@ export async function transaction<D extends Database, T>(
   }
   const { admitExample } = driverFor(db);
   if (admitExample) throw cannotLend(admitExample);
-  const loan = new Loan();
+  const loan = new Loan(lease.dismissal);
   let watch: Watch | undefined;
-  const committed = inNewTransaction(lease, db, async (driver, wait) => {
+  const wait = new FenceWait(lease, db);
+  const committed = inNewTransaction(lease, db, wait, async (driver) => {
     if (level) await driver.query(`SET TRANSACTION ISOLATION LEVEL ${level}`);
     const [admission, identity] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
-    const block = (handle: object) => unlessAborted(lease.dismissal, () => work(handle as TransactionOf<D>, admission));
+    const block = (handle: object) => work(handle as TransactionOf<D>, admission);
     if (driver.isPool) throw unsupported('the pool');
     watch = Watch.of(driver.connection() ?? (await findConnection(driver)));
     watch.isConfirmed = true;
@@ -49,12 +49,16 @@ export async function transaction<D extends Database, T>(
   });
   // End the loan when the transaction ends, even if the block is still running. That happens with postgres.js,
   // which fails the transaction as soon as its connection closes.
-  return loan.during(() => committed).finally(() => watch?.end());
+  return committed.finally(() => {
+    loan.isOpen = false;
+    watch?.end();
+  });
 }
 
 /** Raises the barrier. Resolves after the commit, to whether the fence rose. */
 export function advance(lease: Lease, db: Database, scope = lease.scope): Promise<boolean> {
-  return inNewTransaction(lease, db, async ({ query }, wait) => {
+  const wait = new FenceWait(lease, db, { isBarrier: true });
+  return inNewTransaction(lease, db, wait, async ({ query }) => {
     // At a higher isolation level, the barrier would fail if it had waited for a predecessor's commit.
     await query('SET TRANSACTION ISOLATION LEVEL read committed');
     const [hasRisen] = await callFirst(lease, db, query, wait, (guard) => guard.advance(scope));
@@ -65,20 +69,32 @@ export function advance(lease: Lease, db: Database, scope = lease.scope): Promis
 async function inNewTransaction<T>(
   lease: Lease,
   db: Database,
-  work: (driver: Driver, wait: FenceWait) => Promise<T>,
+  wait: FenceWait,
+  work: (driver: Driver) => Promise<T>,
 ): Promise<T> {
-  const wait = new FenceWait(lease, db);
-  const committed = driverFor(db).transaction((tx) => work(driverFor(tx), wait));
-  lease.keepFor(committed.catch(() => undefined));
+  const stage = { isCommitting: false };
+  const committed = driverFor(db).transaction(async (tx) => {
+    const result = await work(driverFor(tx));
+    stage.isCommitting = true;
+    return result;
+  });
+  const ended = Promise.race([committed, wait.stalled()]).finally(() => wait.stop());
+  // A stalled call never commits, so the scope need not stay held for it.
+  lease.keepFor(ended.catch(() => undefined));
   try {
-    return await Promise.race([committed, wait.stalled()]).finally(() => wait.stop());
+    return await ended;
   } catch (error) {
     if (!isDisconnect(error)) throw error;
     // The disconnect may mean that the grant is lost: a successor terminates a stalled holder's connection,
     // possibly before that holder knows of its loss. So check the grant with the cluster.
     if (!lease.loss()) await lease.certify().catch(() => undefined);
     const loss = lease.realLoss();
-    throw loss ? new GrantLost(loss.message, loss.detail, { cause: error }) : error;
+    if (!loss) throw error;
+    if (!stage.isCommitting) throw new GrantLost(loss.message, loss.detail, { cause: error });
+    const message =
+      `the connection broke during the COMMIT, and the grant of ${JSON.stringify(lease.scope)} at epoch ` +
+      `${lease.epoch} is lost; the transaction may be stored, so check before you repeat it`;
+    throw new GrantLost(message, { ...loss.detail, message, in_doubt: 1 }, { cause: error });
   }
 }
 

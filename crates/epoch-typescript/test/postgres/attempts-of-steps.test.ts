@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { test, type TestContext } from 'node:test';
-import { connect, type Fetch, type Grant, type Transaction } from 'epochd';
+import { connect, type Fetch, type Grant } from 'epochd';
 import { IS_LONG } from '../support/cluster.js';
 import { DRIVERS } from './drivers.js';
 import { client, nodes, opened, subject } from './stage.js';
@@ -27,7 +27,7 @@ for (const driver of IS_LONG ? DRIVERS : ['pg', 'drizzle/postgres']) {
       const write = (g: Grant, work: (tx: unknown) => Promise<unknown>) =>
         call === 'transaction'
           ? g.transaction(db.root, work)
-          : db.begin((tx: Transaction) => g.admit(tx).then(() => work(tx)));
+          : db.begin((tx) => g.admit(tx).then(() => work(tx)));
       return { db, write };
     };
 

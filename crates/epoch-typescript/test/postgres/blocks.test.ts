@@ -253,3 +253,35 @@ test('a driver with other private parts is refused, with the supported versions'
     await assert.rejects(g.advance(db as never), /UsageError.*this version of.*use pg 8/);
   }
 });
+
+test("a barrier whose pool is taken by the scope's waiters fails, and frees the scope", LIMIT, async (t) => {
+  const { scope } = subject();
+  const pool = new pg.Pool({ connectionString: server.url(), max: 1 });
+  t.after(() => pool.end());
+  const waiters = await pool.connect();
+  const starved = assert.rejects(client.grant(scope, { barriers: [pool] }), /Unavailable.*got no connection/);
+  await until(() => pool.waitingCount === 1);
+  await client.withGrant(scope, { wait: '1m', barriers: [waiters] }, ignore);
+  waiters.release();
+  await starved;
+});
+
+test('a loss and a disconnect during the COMMIT say that the transaction may be stored', LIMIT, async (t) => {
+  const row = subject();
+  const pool = new pg.Pool({ connectionString: server.url() }).on('error', ignore);
+  t.after(() => pool.end());
+  const isCommitting = async () => (await admin("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'")).length;
+  await admin(`CREATE TABLE slow (id int); GRANT INSERT ON slow TO app;
+    CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(2); RETURN NULL; END';
+    CREATE CONSTRAINT TRIGGER linger AFTER INSERT ON slow INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION linger()`);
+  const block = client.withGrant(row.scope, (g) =>
+    g.transaction(pool, async (tx) => {
+      await tx.query(`${row.insert('stored')}; INSERT INTO slow VALUES (1)`);
+      await nodes.epochctl('revoke', row.scope);
+      const { stream } = (tx as unknown as pg.Client).connection;
+      void until(isCommitting).then(() => stream.destroy());
+    }),
+  );
+  await assert.rejects(block, /GrantLost.*may be stored/);
+  await until(async () => (await row.stored()).length === 1);
+});

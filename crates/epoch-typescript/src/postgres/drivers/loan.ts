@@ -4,6 +4,7 @@
 // pool may have given the connection to a successor, whose admission would cover the task's write.
 
 import { UsageError } from '../../errors.js';
+import { unlessAborted } from '../../signals.js';
 
 /**
  * The key of a method on a lent transaction handle. The method returns the driver's original handle. All copies of
@@ -13,6 +14,9 @@ export const ORIGINAL = Symbol.for('epochd.originalHandle');
 
 export class Loan {
   isOpen = true;
+
+  /** When `dismissal` aborts, the loan ends at once, even if its block hangs. */
+  constructor(private readonly dismissal: AbortSignal | undefined) {}
 
   /** Returns the error for a statement after the block's end, or undefined while the block runs. */
   refusal(): UsageError | undefined {
@@ -35,7 +39,7 @@ export class Loan {
   /** Runs the block. The loan ends before the caller can send COMMIT or ROLLBACK. */
   async during<T>(block: () => T | Promise<T>): Promise<T> {
     try {
-      return await block();
+      return await unlessAborted(this.dismissal, block);
     } finally {
       this.isOpen = false;
     }
