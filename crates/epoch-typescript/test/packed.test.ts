@@ -40,6 +40,24 @@ test('ten lines of TypeScript make a guarded write', async () => {
   assert.deepEqual(await admin('SELECT body FROM report'), [stdout.trim()]);
 });
 
+test("Temporal's webpack bundles a workflow with the installed package", async () => {
+  symlinkSync(resolve('node_modules/@temporalio'), join(cwd, 'node_modules/@temporalio'));
+  for (const name of ['temporal_workflow.ts', 'temporal_workflow_worker.ts']) {
+    cpSync(join(setting('EPOCHD_TEST_PACKAGE'), '../epochd/docs/examples', name), join(cwd, name));
+  }
+  await tsc('--noEmit --skipLibCheck --types node --module esnext --moduleResolution bundler temporal_workflow.ts');
+  writeFileSync(join(cwd, 'mistaken.ts'), "export { connect, GrantLost, scope } from 'epochd';");
+  const source = `import { bundleWorkflowCode } from '@temporalio/worker';
+    import { epochdPlugin } from 'epochd/temporal';
+    for (const name of ['temporal_workflow.ts', 'mistaken.ts']) {
+      const workflowsPath = process.cwd() + '/' + name;
+      const { code } = await bundleWorkflowCode({ workflowsPath, plugins: [epochdPlugin()] });
+      console.log(code.includes('epochd.acquire'), code.includes('does not work in a Temporal workflow'));
+    }`;
+  const { stdout } = await run(process.execPath, ['--input-type=module', '--eval', source], { cwd });
+  assert.equal(stdout, 'true false\ntrue true\n');
+});
+
 test("the types work under other settings, also without Node.js's", { skip: !IS_LONG }, async () => {
   const source = `import { connect, GrantLost, ScopeHeld } from 'epochd';
     export * as bullmq from 'epochd/bullmq';

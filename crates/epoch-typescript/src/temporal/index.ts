@@ -12,6 +12,7 @@
 
 import { keepThreadReady } from '../keepalive/index.js';
 
+export { currentGrant } from '../current.js';
 export { type ActivityFence, fenceActivities } from './fence.js';
 export { type EpochdPlugin, epochdPlugin, type PluginOptions } from './plugin.js';
 

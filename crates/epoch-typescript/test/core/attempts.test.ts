@@ -208,17 +208,26 @@ describe('withAttempt', () => {
 });
 
 describe('fenceActivities', () => {
+  /** No Temporal answers here, so only an attempt's age tells whether Temporal may have timed it out. */
+  function overdue(): Partial<Info> {
+    const startMs = Date.now() - 2000;
+    return { heartbeatTimeoutMs: 1000, scheduledTimestampMs: startMs, currentAttemptScheduledTimestampMs: startMs };
+  }
+
   function execute(activity: () => unknown, changes: Partial<Info> = {}) {
     const nowMs = Date.now();
     const times = { scheduledTimestampMs: nowMs, currentAttemptScheduledTimestampMs: nowMs };
     const ids = { namespace: 'default', activityRunId: 'r', activityId: scope, attempt: 1 };
     const info = { ...ids, ...times, startToCloseTimeoutMs: 3_600_000, ...changes };
-    const { inbound } = fenceActivities({ info, log: { warn: () => undefined } } as unknown as Context);
+    const context = { info, log: { warn: () => undefined }, cancellationSignal: new AbortController().signal };
+    const { inbound } = fenceActivities(context as unknown as Context);
     return inbound.execute({}, async () => await activity());
   }
 
   for (const [name, work] of Object.entries(ENDINGS)) {
-    test(`reports nothing if the activity ${name}`, () => assert.rejects(execute(work), CompleteAsyncError));
+    test(`fails if the activity ${name}`, () => assert.rejects(execute(work), REPLACED));
+    test(`reports nothing if an overdue activity ${name}`, () =>
+      assert.rejects(execute(work, overdue()), CompleteAsyncError));
   }
 
   test("has Python's task and number, and none for a local activity", async () => {
@@ -237,8 +246,7 @@ describe('fenceActivities', () => {
   test('if it cannot ask, reports only before the first time-out', async () => {
     const activity = () => cannotAsk.withGrant(scope, () => 'done');
     assert.equal(await execute(activity), 'done');
-    const late = { heartbeatTimeoutMs: 1000, currentAttemptScheduledTimestampMs: Date.now() - 2000 };
-    await assert.rejects(execute(activity, late), CompleteAsyncError);
+    await assert.rejects(execute(activity, overdue()), CompleteAsyncError);
   });
 
   test('keeps the attempt for work that completes the activity later', async () => {

@@ -16,7 +16,7 @@ const SCHEDULE_ACTIVITY = 1;
 /** Temporal's number for B's attempt. */
 const SECOND_COUNTS = { reset: 1, 'time-out': 2, 'change of options': 2 };
 export const namespace = 'default';
-const seconds = (count: number) => ({ seconds: Long.fromNumber(count) });
+export const seconds = (count: number) => ({ seconds: Long.fromNumber(count) });
 
 export const [address = ''] = await freeAddresses(1);
 const flags = ['--headless', '--ip=127.0.0.1', `--port=${address.replace(/.*:/, '')}`, '--log-level=never'];

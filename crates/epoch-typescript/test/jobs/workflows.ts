@@ -5,6 +5,7 @@ import { randomUUID } from 'node:crypto';
 import { resolve } from 'node:path';
 import type { TestContext } from 'node:test';
 import type { WorkflowHandle, WorkflowOptions } from '@temporalio/client';
+import proto from '@temporalio/proto';
 import { bundleWorkflowCode, DefaultLogger, NativeConnection, Runtime } from '@temporalio/worker';
 import { Worker, type WorkerOptions } from '@temporalio/worker';
 import { currentGrant, type Grant } from 'epochd';
@@ -29,6 +30,11 @@ export const workflowBundle = await bundleWorkflowCode({ workflowsPath, logger, 
 export const pool = new pg.Pool({ connectionString: server.url() }).on('error', () => undefined);
 const connection = await NativeConnection.connect({ address });
 beforeServersStop(() => Promise.all([connection.close(), pool.end()]));
+
+export async function activityPollers(name: string): Promise<unknown[]> {
+  const taskQueueType = proto.temporal.api.enums.v1.TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY;
+  return (await service.describeTaskQueue({ namespace, taskQueue: { name }, taskQueueType })).pollers;
+}
 
 export const stateOf = (scope: string) => nodes.get(`/v1/scope?scope=${scope}`);
 
@@ -107,7 +113,7 @@ export function story(t: TestContext) {
     run: (steps: Plan['steps'], plan: Partial<Plan> = {}, options: Partial<WorkflowOptions> = {}) =>
       start('block', [{ scope: row.scope, steps, ...plan }], options),
     write: (body: string, g: Grant = currentGrant()) => g.transaction(pool, (tx) => tx.query(row.insert(body))),
-    async serve(activities: object, options: Partial<WorkerOptions> = {}) {
+    serve: async (activities: object, options: Partial<WorkerOptions> = {}) => {
       const plugins = [epochdPlugin({ client, barriers: [pool] })];
       const settings = { connection, taskQueue: row.id, workflowBundle, plugins, maxHeartbeatThrottleInterval: '50ms' };
       const worker = await Worker.create({ ...settings, activities, ...options } as WorkerOptions);

@@ -2,7 +2,7 @@
 
 import { NativeConnection, Worker } from '@temporalio/worker';
 import { connect } from 'epochd';
-import { fenceActivities } from 'epochd/temporal';
+import { epochdPlugin } from 'epochd/temporal';
 import pg from 'pg';
 
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL });
@@ -23,6 +23,6 @@ const worker = await Worker.create({
   connection,
   taskQueue: 'reports',
   activities: { writeReport },
-  interceptors: { activity: [fenceActivities] },
+  plugins: [epochdPlugin({ client })],
 });
 await worker.run();

@@ -45,6 +45,7 @@ async function perform(plan: Plan, step: Step, input: unknown): Promise<unknown>
 function signalled(): Promise<void> {
   let isSignalled = false;
   setHandler(defineSignal('go'), () => void (isSignalled = true));
+  setHandler(defineSignal('fail'), () => Promise.reject(ApplicationFailure.retryable('the handler has failed')));
   return condition(() => isSignalled);
 }
 

@@ -1,0 +1,337 @@
+// Tests `withWorkflowGrant`: what replaces a run, what releases its scope, and what its steps share.
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { Client as McpClient } from '@modelcontextprotocol/sdk/client/index.js';
+import { StreamableHTTPClientTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
+import { activityInfo } from '@temporalio/activity';
+import type { WorkflowHandle } from '@temporalio/client';
+import { bundleWorkflowCode, Worker } from '@temporalio/worker';
+import { currentGrant, type Grant } from 'epochd';
+import { fenceTools } from 'epochd/gateway';
+import { epochdPlugin, fenceActivities } from 'epochd/temporal';
+import { serve as serveHttp, startGatewayWith } from '../../gateway/servers.js';
+import { client, nodes, pin, subject } from '../../postgres/stage.js';
+import { until } from '../../support/cluster.js';
+import { start as startProcess } from '../stage.js';
+import { address, temporalClient } from '../temporal.js';
+import { failureOf, Hang, logged, logger, outcomeOf, pool, reset, scheduledBy, stateOf, story } from '../workflows.js';
+import { activityPollers, workflowBundle, workflowsPath } from '../workflows.js';
+
+const epoch = () => Promise.resolve(currentGrant().epoch);
+const isHeld = async (scope: string) => (await stateOf(scope)).held;
+const isPending = async (run: WorkflowHandle) => Boolean((await run.describe()).raw.pendingActivities?.length);
+const waiting = (scope: string, count: number) => until(async () => (await stateOf(scope)).waiting === count);
+
+test('a replaced run', async (all) => {
+  for (const way of ['a reset to the start', 'a reset into the block', 'a retry of the workflow']) {
+    await all.test(`after ${way}, the new run writes and the zombie does not`, async (t) => {
+      const hang = new Hang<Grant>(t);
+      const { scope, serve, run, write, stored, refusals } = story(t);
+      let [reads, writes] = [0, 0];
+      await serve({
+        read: () => Promise.resolve(reads++),
+        write: () => (writes++ === 0 ? hang.wait(currentGrant()) : write('new').then(epoch)),
+      });
+      const retried = { retry: { initialInterval: '10ms' }, workflowRunTimeout: '3s' } as const;
+      const first = await run(['read', 'write'], {}, way.includes('retry') ? retried : {});
+      const zombie = await hang.reached();
+      const next = way.includes('retry') ? first : await reset(first, way.includes('start') ? 0 : 2);
+      assert.ok(Number(await next.result()) > zombie.epoch);
+      assert.equal(await outcomeOf(write('zombie', zombie)), 'Superseded');
+      assert.deepEqual([await stored(), await refusals(), await isHeld(scope)], [['new'], ['EPOCH_SUPERSEDED'], false]);
+      assert.equal(reads, way.includes('into') ? 1 : 2);
+      await Worker.runReplayHistory({ workflowBundle }, await next.fetchHistory());
+    });
+  }
+
+  await all.test('after a reset, parallel and local steps share one reissue, which raises the barrier', async (t) => {
+    const { serve, run, fence } = story(t);
+    await serve({ epoch });
+    const first = await run(['epoch', ['epoch', 'epoch', 'local epoch'], 'await signal']);
+    await until(async () => (await scheduledBy(first)).length === 4);
+    const [before] = await fence();
+    const next = await reset(first, 2);
+    await next.signal('go');
+    const epochs: unknown = await next.result();
+    const [after] = await fence();
+    assert.deepEqual([epochs, after === before], [[after, after, after], false]);
+    assert.equal((await scheduledBy(next)).filter((type) => type === 'epochd.reissue').length, 1);
+  });
+
+  await all.test('a reset into a block whose grant is gone fails, because its read is stale', async (t) => {
+    const { scope, serve, run, write, stored } = story(t);
+    await serve({ epoch, write: () => write('once').then(epoch) });
+    const first = await run(['epoch', 'write']);
+    await first.result();
+    assert.match(await failureOf(await reset(first, 2)), /^GrantLost: .*stale/);
+    assert.deepEqual([await stored(), await isHeld(scope)], [['once'], false]);
+  });
+
+  await all.test('a step whose grant has expired does not run, and is not retried', async (t) => {
+    const { scope, serve, run, fence } = story(t);
+    await serve({ never: () => assert.fail('the step has run') });
+    const paused = await run(['await signal', 'never'], { grant: { ttl: '1s' } });
+    await until(async () => (await fence()).length > 0 && !(await isHeld(scope)) && !(await isPending(paused)));
+    await paused.signal('go');
+    assert.match(await failureOf(paused), /^GrantLost: /);
+  });
+});
+
+test('the scope is released', async (all) => {
+  await all.test('after a failure', async (t) => {
+    const { scope, serve, run } = story(t);
+    await serve({});
+    assert.match(await failureOf(await run(['fail'])), /the plan has failed/);
+    assert.equal(await isHeld(scope), false);
+  });
+
+  await all.test("after a signal handler's failure", async (t) => {
+    const { scope, serve, run } = story(t);
+    await serve({});
+    const failing = await run(['await signal']);
+    await failing.signal('fail');
+    assert.match(await failureOf(failing), /the handler has failed/);
+    assert.equal(await isHeld(scope), false);
+  });
+
+  await all.test('before continueAsNew', async (t) => {
+    const { scope, serve, run } = story(t);
+    await serve({});
+    const first = await run(['continue as new']);
+    await until(async () => (await first.describe()).runId !== first.firstExecutionRunId);
+    assert.equal(await isHeld(scope), false);
+    await first.terminate().catch(() => undefined);
+  });
+
+  await all.test('after a cancellation, and the running step loses it', async (t) => {
+    const hang = new Hang<Grant>(t);
+    const { scope, serve, run } = story(t);
+    await serve({ stuck: () => hang.wait(currentGrant()) });
+    const cancelled = await run(['stuck'], { activity: { cancellationType: 'TRY_CANCEL' } });
+    const g = await hang.reached();
+    await cancelled.cancel();
+    assert.match(await failureOf(cancelled), /^CancelledFailure/);
+    assert.equal(await isHeld(scope), false);
+    await until(() => g.lost);
+  });
+
+  await all.test('after a bug that the workflow catches', async (t) => {
+    const { scope, serve, start } = story(t);
+    await serve({});
+    assert.match(String(await (await start('blockThatIsCaught', [{ scope, steps: ['bug'] }])).result()), /a bug/);
+    assert.equal(await isHeld(scope), false);
+  });
+
+  await all.test("when another block's failure ends the workflow", async (t) => {
+    const hang = new Hang(t);
+    const { scope, serve, start } = story(t);
+    const other = subject().scope;
+    await serve({ stuck: () => hang.wait() });
+    const plans = [
+      { scope, steps: ['stuck'] },
+      { scope: other, steps: ['await signal', 'fail'] },
+    ];
+    const both = await start('blocksSideBySide', plans);
+    await hang.reached();
+    await both.signal('go');
+    await failureOf(both);
+    assert.deepEqual([await isHeld(scope), await isHeld(other)], [false, false]);
+  });
+
+  await all.test('but not after a bug, so that the mended code can go on', async (t) => {
+    const { scope, serve, run } = story(t);
+    await serve({});
+    const broken = await run(['bug']);
+    await until(async () => (await broken.fetchHistory()).events?.some((it) => it.workflowTaskFailedEventAttributes));
+    assert.deepEqual([await scheduledBy(broken), await isHeld(scope)], [['epochd.acquire'], true]);
+    await broken.terminate();
+  });
+});
+
+test('a waiting run', async (all) => {
+  for (const way of ['cancel', 'terminate'] as const) {
+    await all.test(`leaves the queue after a ${way}`, async (t) => {
+      const { scope, serve, run } = story(t);
+      await serve({});
+      await using holder = await client.grant(scope);
+      const waiter = await run([]);
+      await waiting(scope, 1);
+      await waiter[way]();
+      await failureOf(waiter);
+      // A cancelled run has left the queue before it ends. A terminated one leaves at its next heartbeat.
+      if (way === 'cancel') assert.equal((await stateOf(scope)).waiting, 0);
+      await waiting(scope, 0);
+    });
+  }
+
+  await all.test('that was terminated gives the scope back if it gets it', async (t) => {
+    const { scope, serve, run } = story(t);
+    await serve({});
+    const holder = await client.grant(scope);
+    const waiter = await run([]);
+    await waiting(scope, 1);
+    await waiter.terminate();
+    await holder.release();
+    await client.withGrant(scope, { wait: '1m' }, () => undefined);
+  });
+
+  await all.test('fails with ScopeHeld when its wait runs out', async (t) => {
+    const { scope, serve, run } = story(t);
+    await serve({});
+    await using holder = await client.grant(scope);
+    assert.match(await failureOf(await run([], { grant: { wait: '200ms' } })), /^ScopeHeld: /);
+  });
+
+  await all.test('occupies no activity slot', async (t) => {
+    const { id, scope, serve, run } = story(t);
+    await serve({ epoch }, { maxConcurrentActivityTaskExecutions: 2 });
+    const holder = await client.grant(scope);
+    const runs = await Promise.all([1, 2, 3, 4, 5, 6].map((at) => run(['epoch'], {}, { workflowId: `${id}/${at}` })));
+    await waiting(scope, runs.length);
+    await holder.release();
+    assert.equal(new Set(await Promise.all(runs.map((each) => each.result()))).size, runs.length);
+  });
+
+  await all.test('moves to another worker when its worker stops', async (t) => {
+    const { scope, serve, run } = story(t);
+    const first = await serve({ epoch });
+    const holder = await client.grant(scope);
+    const waiter = await run(['epoch']);
+    await waiting(scope, 1);
+    await first.stop();
+    const [acquire] = (await waiter.describe()).raw.pendingActivities ?? [];
+    assert.match(acquire?.lastFailure?.message ?? '', /worker has stopped/);
+    await serve({ epoch });
+    await holder.release();
+    assert.ok(Number(await waiter.result()) > holder.epoch);
+  });
+});
+
+test("a step's stuck attempt", async (all) => {
+  for (const hasIntent of [true, false]) {
+    await all.test(`has no late effect, ${hasIntent ? 'with' : 'without'} an intent`, async (t) => {
+      const hang = new Hang<Grant>(t);
+      const { id, serve, run, insert, stored } = story(t);
+      const write = (g: Grant, body: string) =>
+        g.transaction(pool, { intent: hasIntent ? g.taskIntent() : undefined }, async (tx, { replayed }) => {
+          if (!replayed) await tx.query(insert(body));
+        });
+      await serve({
+        step: () => (activityInfo().attempt === 1 ? hang.wait(currentGrant()) : write(currentGrant(), 'retry')),
+      });
+      const workflow = await run(['step', 'await signal']);
+      const stuck = await hang.reached();
+      // Temporal moves on to a retry, and the worker knows of no deadline that could stop the first attempt.
+      await temporalClient.activity.fail({ workflowId: id, activityId: '2' }, new Error('given up'));
+      await until(async () => (await stored()).length > 0);
+      assert.equal(await outcomeOf(write(stuck, 'late')), 'AttemptReplaced');
+      await workflow.signal('go');
+      await workflow.result();
+      assert.deepEqual(await stored(), ['retry']);
+    });
+  }
+
+  await all.test('has no second effect if it has committed under its intent', async (t) => {
+    const hang = new Hang(t);
+    const { serve, run, insert, stored } = story(t);
+    await serve({
+      async step() {
+        const g = currentGrant();
+        await g.transaction(pool, { intent: g.taskIntent() }, async (tx, { replayed }) => {
+          if (!replayed) await tx.query(insert('once'));
+        });
+        if (activityInfo().attempt === 1) await hang.wait();
+      },
+    });
+    await (await run(['step'], { activity: { startToCloseTimeout: '2s' } })).result();
+    assert.deepEqual(await stored(), ['once']);
+  });
+});
+
+test('equal tool calls in two steps are two actions, and in a retry one', async (t) => {
+  let sent = 0;
+  const upstream = await serveHttp((_, body, response) => {
+    const { id, method } = JSON.parse(body || '{}') as { id?: number; method?: string };
+    if (method === 'tools/call') sent++;
+    const server = { protocolVersion: '2025-11-25', capabilities: {}, serverInfo: { name: 'mail', version: '1' } };
+    const result = { initialize: server, 'tools/list': { tools: [] } }[method ?? ''] ?? { content: [] };
+    if (id === undefined) response.writeHead(body ? 202 : 405).end();
+    else response.setHeader('content-type', 'application/json').end(JSON.stringify({ jsonrpc: '2.0', id, result }));
+    return Promise.resolve();
+  });
+  const flags = [`--upstream=${upstream}/mcp`, '--mcp', `--ledger=${nodes.folder}/tools.db`, '--scope-prefix=reports/'];
+  const url = await startGatewayWith({ ...nodes.env, EPOCH_PIN: pin }, flags);
+  const mail = fenceTools(new McpClient({ name: 'agent', version: '1' }));
+  await mail.connect(new StreamableHTTPClientTransport(new URL(`${url}/mcp`)));
+  t.after(() => mail.close());
+  const { serve, run } = story(t);
+  const send = async () => {
+    await fenceTools(mail, { grant: currentGrant() }).callTool({ name: 'send', arguments: { to: 'ada' } });
+    if (activityInfo().attempt === 1) throw new Error('the step fails after its call');
+  };
+  await serve({ send }, { plugins: [epochdPlugin({ client, barriers: () => [mail] })] });
+  await (await run(['send', 'send'])).result();
+  assert.equal(sent, 2);
+});
+
+test('two blocks of one scope take turns, and nested blocks of two scopes give a step both', async (t) => {
+  const { scope, serve, start, run } = story(t);
+  const inner = () => Promise.resolve([currentGrant().scope, currentGrant(scope).scope]);
+  await serve({ epoch, inner }, { interceptors: { activity: [fenceActivities] } });
+  const plan = { scope, steps: ['epoch', 'epoch'] };
+  const epochs = (await (await start('blocksSideBySide', [plan, plan, plan])).result()) as number[];
+  assert.equal(new Set(epochs).size, 3);
+  assert.deepEqual(await (await run(['nest another'])).result(), [`${scope}/inner`, scope]);
+});
+
+test('a mistake fails the workflow at once, and says what to do', async (t) => {
+  const { scope, serve, run, start } = story(t);
+  const worker = await serve({});
+  assert.match(await failureOf(await run(['nest'])), /^UsageError: .*remove the inner one/);
+  assert.equal(await isHeld(scope), false);
+  assert.match(await failureOf(await run([], { grant: { ttl: 30 } })), /^UsageError: ttl: 30 ms/);
+  assert.match(await failureOf(await run([], { grant: { metadata: 'x'.repeat(2000) } })), /^UsageError: .*metadata/);
+  const plain = [{ scope, steps: ['plain grant'] }];
+  assert.match(await failureOf(await start('outside', plain)), /^UsageError: client.withGrant.* use withWorkflowGrant/);
+  await worker.stop();
+
+  await serve({}, { plugins: [], workflowBundle: await bundleWorkflowCode({ workflowsPath, logger }) });
+  assert.match(await failureOf(await run([])), /^UsageError: .*add `plugins: \[epochdPlugin\(\)\]`/);
+  // Without the plugin, the error fails only the workflow task, as any bug does.
+  const stuck = await start('outside', plain);
+  const { events } = await until(async () => {
+    const history = await stuck.fetchHistory();
+    return history.events?.some((it) => it.workflowTaskFailedEventAttributes) ? history : undefined;
+  });
+  assert.match(JSON.stringify(events), /use withWorkflowGrant/);
+  await stuck.terminate();
+});
+
+test('a worker without activities polls for none, and taskQueue names the one that acquires', async (t) => {
+  const [deciding, working] = [story(t), story(t)];
+  await deciding.serve({}, { plugins: [epochdPlugin({ client })] });
+  await working.serve({ epoch }, { workflowBundle: undefined });
+  const elsewhere = { taskQueue: working.id };
+  await (await deciding.run(['epoch'], { grant: elsewhere, activity: elsewhere })).result();
+  assert.deepEqual(await activityPollers(deciding.id), []);
+});
+
+test('a recorded history replays with the plugin, and the log shows no handle', async (t) => {
+  const { serve, run } = story(t);
+  await serve({ epoch });
+  const recorded = await run(['epoch', ['epoch', 'local epoch']]);
+  await recorded.result();
+  await Worker.runReplayHistory({ workflowsPath, plugins: [epochdPlugin()] }, await recorded.fetchHistory());
+  assert.deepEqual(logged.filter((line) => line.includes('epochd-grant:')), []);
+});
+
+test("the manual's workflows append to one report, and lose no line", async (t) => {
+  await startProcess(process.execPath, ['examples/temporal_workflow_worker.js'], { TEMPORAL_ADDRESS: address });
+  const { id, scope, start, write, stored } = story(t);
+  await client.withGrant(scope, (g) => write('', g));
+  const append = (line: string) => start('appendToReport', [id, line], { workflowId: id + line, taskQueue: 'reports' });
+  const runs = await Promise.all(['a', 'b', 'c'].map(append));
+  await Promise.all(runs.map((each) => each.result()));
+  assert.deepEqual(String(await stored()).split('').sort(), ['a', 'b', 'c']);
+});
