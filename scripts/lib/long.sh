@@ -5,6 +5,8 @@
 OPTIMISED_CRATES=(epochd-machine epochd-store epochd-simulation)
 # The tests that start the epochd of ROLLING_UPGRADE_COMMIT.
 NEED_EARLIER_RELEASE='(addresses|health|manual|ordinary_hosts|rolling)::.*optimised::'
+# The tests that start a worker with the Python package of LAST_RELEASE_COMMIT.
+NEED_LAST_WHEEL=' workflows::.*last_release'
 # The Python package of this earlier release must keep writing while its guard is upgraded.
 PYTHON_CLIENT_COMMIT=e51b367
 
@@ -27,6 +29,10 @@ run_on_both_builds() {
 # The tests in a module `optimised` start release builds of the programs. Setting EPOCHD_BIN,
 # EPOCHCTL_BIN and EPOCHD_RELEASE_BIN skips those builds.
 run_slow() {
+    if [[ -z ${EPOCHD_LAST_WHEEL:-} ]] && has_tests "$NEED_LAST_WHEEL"; then
+        export EPOCHD_LAST_WHEEL=$target/$LAST_RELEASE_COMMIT/python
+        logged "build of the Python package of $LAST_RELEASE_COMMIT" install_last_wheel || true
+    fi
     run_on_both_builds slow 'not test(optimised::)'
     has_tests 'optimised::' || return 0
     [[ -n ${EPOCHD_BIN:-} && -n ${EPOCHCTL_BIN:-} ]] ||
@@ -42,6 +48,12 @@ run_slow() {
 build_earlier_release() {
     export_commit "$ROLLING_UPGRADE_COMMIT"
     cd "$target/$ROLLING_UPGRADE_COMMIT" && CARGO_TARGET_DIR=target cargo build --release --locked -p epochd
+}
+
+install_last_wheel() {
+    local sources=$target/$LAST_RELEASE_COMMIT
+    export_commit "$LAST_RELEASE_COMMIT"
+    install_client "$sources" "$sources/target" "$tools/python/venv/bin/python" --target "$EPOCHD_LAST_WHEEL"
 }
 
 run_soak() {

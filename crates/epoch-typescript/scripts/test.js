@@ -7,15 +7,13 @@
 // To test a file from `npm pack` instead of the sources, put its absolute path in EPOCHD_TEST_PACKED.
 
 import { execFileSync, spawnSync } from 'node:child_process';
-import { cpSync, mkdtempSync, readdirSync, rmSync, symlinkSync } from 'node:fs';
-import { createRequire } from 'node:module';
+import { mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import process from 'node:process';
-import { compileFolder, compileSources, PACKAGE } from './compile.js';
+import { PACKAGE } from './compile.js';
 
 const target = resolve(PACKAGE, '../..', process.env.CARGO_TARGET_DIR ?? 'target');
-const modules = process.env.EPOCHD_TEST_NODE_MODULES ?? join(target, 'tools/node/node_modules');
 const options = process.argv.slice(2).filter((argument) => argument.startsWith('-'));
 const prefixes = process.argv.slice(2).filter((argument) => !argument.startsWith('-'));
 const files = readdirSync(join(PACKAGE, 'test'), { recursive: true })
@@ -34,17 +32,7 @@ for (const program of ['epochd', 'epochctl', 'epoch-gateway', 'launch-postgres']
 
 const cwd = mkdtempSync(join(tmpdir(), 'epochd-typescript-'));
 try {
-  for (const name of ['package.json', 'test']) {
-    cpSync(join(PACKAGE, name), join(cwd, name), { recursive: true });
-  }
-  symlinkSync(modules, join(cwd, 'node_modules'));
-  symlinkSync('dist', join(cwd, 'src'));
-  const esbuild = createRequire(join(cwd, 'package.json'))('esbuild');
-  const packed = process.env.EPOCHD_TEST_PACKED;
-  if (packed) execFileSync('tar', ['-xzf', packed, '--strip-components=1'], { cwd });
-  else compileSources(esbuild, join(cwd, 'dist'), 'inline');
-  compileFolder(esbuild, 'test', join(cwd, 'test'), 'inline');
-  compileFolder(esbuild, '../epochd/docs/examples', join(cwd, 'examples'));
+  execFileSync(process.execPath, [join(PACKAGE, 'scripts/lay-out.js'), cwd], { stdio: 'inherit' });
   const args = ['--enable-source-maps', '--test', '--test-reporter=spec', ...options, ...files];
   process.exitCode = spawnSync(process.execPath, args, { cwd, env, stdio: 'inherit' }).status ?? 1;
 } finally {

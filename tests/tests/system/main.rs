@@ -66,4 +66,5 @@ mod typescript;
 mod ui;
 mod upgrade;
 mod watch;
+mod workflows;
 mod writers;

@@ -30,6 +30,7 @@ const UNATTENDED: &str = "tests/test_unattended.py";
 const GATEWAY: &str = "tests/gateway";
 const FIXTURE: &str = "tests/fixture";
 pub(crate) const JOBS: &str = "tests/jobs";
+pub(crate) const WORKFLOWS: &str = "tests/workflows";
 
 /// An interpreter that can import `epochd`, and that finds a cluster as `epochctl` does.
 pub(crate) struct Python {
@@ -119,7 +120,7 @@ async fn the_package_passes_its_suite() -> Result<()> {
         .env("DATABASE_URL", postgres.url("app", "python"));
     let suite = [
         "-m", "pytest", "-q", "-m", "not tls", "--ignore", UNATTENDED, "--ignore", GATEWAY,
-        "--ignore", FIXTURE, "--ignore", JOBS,
+        "--ignore", FIXTURE, "--ignore", JOBS, "--ignore", WORKFLOWS,
     ];
     python.run(&suite).await?;
     cluster.unharmed()
