@@ -44,8 +44,10 @@ export class RecordOrder {
         if (!(error instanceof EpochError)) throw error;
         // If a node rejects the field `request_id`, the cluster's format is below 5, so resend the write without
         // an id. The next write is sent with an id again, because the cluster may have been upgraded by then.
-        if (error.message.includes('unknown field `request_id`')) return send(call);
+        if (error.message.includes('unknown field `request_id`')) return await send(call);
         this.#follow(error, doubts.count > 0, endMs);
+      } finally {
+        if (call.doubts) call.doubts.count += doubts.count;
       }
       // Choose the next id further ahead of the clock. Otherwise a busy writer that is nearer to the leader would
       // overtake every try.

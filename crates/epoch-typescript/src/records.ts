@@ -116,14 +116,18 @@ export async function changeRecord<T>(hold: Hold, options: PutRecordOptions, val
     ttl: ttl === undefined ? undefined : `${durationMs('ttl', ttl, 1000, TTL_DAYS_MAX) / 1000}s`,
   };
   hold.signal.throwIfAborted();
-  const request = { method: value ? 'PUT' : 'DELETE', path: pathOf(hold.scope), body } as const;
+  const doubts = { count: 0 };
+  const request = { method: value ? 'PUT' : 'DELETE', path: pathOf(hold.scope), body, doubts } as const;
   const order = orders.get(hold) ?? new RecordOrder(hold.session);
   orders.set(hold, order);
-  const answer = order.write<{ ttl?: string; request_id?: number }>(request).catch((error: unknown) => {
+  const answer = order.write<RecordChange & { ttl?: string; request_id?: number }>(request).catch((error: unknown) => {
+    if (doubts.count > 0) hold.recordWrite(intent, false);
     const isOlderNode = error instanceof EpochError && error.message.includes('unknown field `ttl`');
     throw isOlderNode ? needsUpgrade("a node is too old for a record's ttl") : error;
   });
   const { ttl: confirmed, ...change } = await answer;
+  // If several tries were sent, an earlier one may be the write that was replayed.
+  hold.recordWrite(intent, change.replayed && doubts.count === 1);
   delete change.request_id;
   if (ttl !== undefined && confirmed === undefined) {
     throw needsUpgrade('an older node wrote the record without its ttl, so it will not expire');

@@ -5,10 +5,11 @@ import { randomUUID } from 'node:crypto';
 import { resolve } from 'node:path';
 import { test, type TestContext } from 'node:test';
 import type { Job } from 'bullmq';
-import type { Grant } from 'epochd';
+import { connect, type Grant } from 'epochd';
 import { fenceJobs } from 'epochd/bullmq';
 import { Gateway } from 'epochd/gateway';
 import { client, nodes, opened, subject } from '../../postgres/stage.js';
+import { Proxy } from '../../support/proxy.js';
 import { warningsWith } from '../../support/warnings.js';
 import { GATEWAY_URL, mails } from '../stage.js';
 import { oneTenantRetries, Tenants } from '../tenants.js';
@@ -38,6 +39,10 @@ async function sharedScope(t: TestContext, resource: string) {
         if (!replayed) await db.run(tx, insert('report'));
       });
     }
+    if (resource === 'a record') {
+      await g.putRecord('report', { intent: g.taskIntent() });
+      return;
+    }
     const headers = new Headers(resource === 'a gateway' ? { 'Idempotency-Key': g.taskIntent() } : {});
     await new Gateway(GATEWAY_URL).bind(g).fetch(`/${id}`, { method: 'POST', headers });
   };
@@ -49,11 +54,14 @@ async function sharedScope(t: TestContext, resource: string) {
         return 'done';
       }),
     );
-  const effects = async () => (await stored()).length + mails.filter(({ path }) => path === `/${id}`).length;
+  const effects = async () =>
+    (await stored()).length +
+    mails.filter(({ path }) => path === `/${id}`).length +
+    Number((await client.getRecord(scope)).revision > 0);
   return { tenants: new Tenants(t), processor, effects, warnings: () => warningsWith(`skipped a write in "${scope}"`) };
 }
 
-for (const resource of ['PostgreSQL', 'a gateway', 'a gateway, with a guessed intent']) {
+for (const resource of ['PostgreSQL', 'a record', 'a gateway', 'a gateway, with a guessed intent']) {
   test(`in one scope, a job whose write is taken for a replay fails for good: ${resource}`, async (t) => {
     const { tenants, processor, effects } = await sharedScope(t, resource);
     assert.equal(await (await tenants.submit(0, processor())).outcome(), 'done');
@@ -86,13 +94,23 @@ test('in one scope, jobs with random ids each have their effect', async (t) => {
   assert.deepEqual([await effects(), warnings()], [2, 0]);
 });
 
-for (const resource of ['PostgreSQL', 'a gateway']) {
+for (const resource of ['PostgreSQL', 'a record', 'a gateway']) {
   test(`a delivery may repeat its own write: ${resource}`, async (t) => {
     const { tenants, processor, effects, warnings } = await sharedScope(t, resource);
     assert.equal(await (await tenants.submit(0, processor({ writes: 2 }))).outcome(), 'done');
     assert.deepEqual([await effects(), warnings()], [1, 0]);
   });
 }
+
+test('a record write that is replayed to its own resend completes the job', async (t) => {
+  const proxy = await Proxy.start(t, nodes.endpoints[0]);
+  proxy.rule = (path) => (path.startsWith('/v1/record?') && proxy.count(path) === 1 ? 'lose answer' : 'pass');
+  const proxied = connect({ endpoints: [proxy.endpoint] });
+  const write = (g: Grant) => g.putRecord('report', { intent: g.taskIntent() });
+  const processor = fenceJobs(async () => (await proxied.withGrant(subject().scope, write)).replayed);
+  assert.equal(await (await new Tenants(t).submit(0, processor)).outcome(), true);
+  await proxied.close();
+});
 
 test('fenceJobs refuses an unknown option, and a uniqueIds that is no boolean', () => {
   assert.throws(() => fenceJobs(() => 1, { tenant: 'a' } as never), /no option "tenant"/);
