@@ -79,6 +79,27 @@ async def test_a_barrier_passes_while_waiters_have_the_whole_pool(
             await stack.enter_async_context(entered(lend()))
 
 
+@pytest.mark.parametrize("make", [ConnectionPool, AsyncConnectionPool])
+@in_event_loop
+async def test_a_spare_connection_is_configured_like_the_pools_own(
+    client: epochd.Client, admin: Any, database_url: str, scope: str, make: Any
+) -> None:
+    # This role may use the guard only after SET ROLE.
+    role = f"login_{make.__name__.lower()}"
+    admin.execute(f"CREATE ROLE {role} LOGIN NOINHERIT IN ROLE app")
+    pool = make(
+        database_url,
+        kwargs={"user": role, "autocommit": True},
+        configure=lambda db: db.execute("SET ROLE app"),
+        min_size=1,
+        timeout=TIMEOUT,
+        open=False,
+    )
+    async with entered(pool), entered(pool.connection()), client.grant(scope, barriers=[pool]) as g:
+        fence = admin.execute("SELECT epoch FROM epoch_guard.fences WHERE scope = %s", [scope])
+        assert fence.fetchall() == [(g.epoch,)]
+
+
 @pytest.mark.parametrize("kind", ["Engine", "AsyncEngine"])
 @in_event_loop
 async def test_a_session_in_barriers_gives_its_connection_back_before_the_wait(

@@ -170,6 +170,10 @@ def _spare(pool: Any) -> Iterator[Any]:
         return
     conninfo, options = _setting(pool.conninfo), _setting(pool.kwargs)
     with closing(pool.connection_class.connect(conninfo or "", **(options or {}))) as connection:
+        # The callback may set the role that the guard allows. The attribute is private: if a later
+        # version lacks it, the spare fails, and the barrier waits for the pool.
+        if pool._configure:
+            pool._configure(connection)
         yield connection
 
 
@@ -189,6 +193,8 @@ async def _spare_async(pool: Any) -> AsyncIterator[Any]:
     conninfo, options = await _setting_async(pool.conninfo), await _setting_async(pool.kwargs)
     connection = await pool.connection_class.connect(conninfo or "", **(options or {}))
     try:
+        if pool._configure:
+            await pool._configure(connection)
         yield connection
     finally:
         await connection.close()
