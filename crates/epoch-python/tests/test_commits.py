@@ -10,6 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 from databases import Connected, Database, done, entered, insert
+from sqlalchemy import event
 from support import PATIENCE, in_event_loop, revoke, until
 
 import epochd
@@ -215,3 +216,25 @@ async def test_a_connection_that_breaks_during_the_commit_leaves_it_in_doubt(
             raise inside.value
     await loss
     assert (lost.value.committed, lost.value.in_doubt) == (0, 1)
+
+
+@pytest.mark.parametrize("database", ["django", "sqlalchemy-asyncpg-session"], indirect=True)
+@in_event_loop
+async def test_a_commit_is_counted_as_stored_although_a_hook_raises_after_it(
+    client: epochd.Client, database: Database, scope: str, report_id: str
+) -> None:
+    def lose_and_check(*_: object) -> None:
+        revoke(g)
+        assert g.lost.wait(PATIENCE)
+        g.check()
+
+    async with database.connect() as db:
+        with pytest.raises(epochd.GrantLost, match="is stored") as lost, client.grant(scope) as g:
+            async with entered(g.transaction(db.connection)):
+                await done(db.execute(insert("note", report_id, "mine")))
+                if session := getattr(db.connection, "sync_session", None):
+                    event.listen(session, "after_commit", lose_and_check)
+                else:
+                    db.connection.on_commit(lose_and_check)
+    assert database.bodies("note", report_id) == ["mine"]
+    assert (lost.value.committed, lost.value.in_doubt) == (1, 0)

@@ -53,8 +53,8 @@ class Commits:
         _enclosing.set(tuple(commits for commits in _enclosing.get() if commits is not self))
 
     @contextmanager
-    def committing(self, is_refusal: Callable[[BaseException], bool]) -> Iterator[None]:
-        """Surrounds a COMMIT. After an error it is in doubt, unless `is_refusal(error)` holds."""
+    def committing(self, is_stored: Callable[[BaseException], bool | None]) -> Iterator[None]:
+        """Surrounds a COMMIT. After an error, `is_stored` gives the outcome, if it is known."""
         token, blocks = object(), {self, *_enclosing.get()}
         self._unanswered.add(token)
         try:
@@ -64,7 +64,8 @@ class Commits:
             self.stored += 1
             self._unanswered.discard(token)
         except BaseException as error:
-            if is_refusal(error):
+            if (outcome := is_stored(error)) is not None:
+                self.stored += outcome
                 self._unanswered.discard(token)
             raise
         finally:

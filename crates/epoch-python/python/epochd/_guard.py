@@ -96,21 +96,24 @@ class Guard(ABC):
                         if self.lease.outlived is not None and not has_ended_early:
                             raise self.lease.outlived
                         # The end of `block` commits, and `after_block` sees the outcome.
-                        after_block.enter_context(self.lease.commits.committing(self._is_refusal))
+                        after_block.enter_context(self.lease.commits.committing(self._is_stored))
             if has_ended_early:
                 await self._require_committed()
         if begins_again:
             async with self.transaction(write) as admission:
                 yield admission
 
-    def _is_refusal(self, error: BaseException) -> bool:
-        """Whether this error of a COMMIT proves that nothing is stored.
+    def _is_stored(self, error: BaseException) -> bool | None:
+        """Whether a transaction is stored although its COMMIT raised `error`. None if unknown.
 
         A cancellation, a client's time-out and a lost connection prove nothing.
         """
+        if self.driver.has_committed():
+            return True
         if not isinstance(error, Exception) or is_disconnect(error):
-            return False
-        return self.driver.is_sqlite or isinstance(error, Error) or bool(diagnose(error)[0])
+            return None
+        is_refusal = self.driver.is_sqlite or isinstance(error, Error) or diagnose(error)[0]
+        return False if is_refusal else None
 
     @contextmanager
     def _explaining_disconnect(self) -> Iterator[None]:

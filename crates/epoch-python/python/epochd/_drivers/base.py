@@ -78,6 +78,10 @@ class Driver(ABC):
         """Whether the application has requested a rollback of the `transaction` block."""
         return False
 
+    def has_committed(self) -> bool:
+        """Whether the `transaction` block is known to be stored, even if a hook then raised."""
+        return False
+
     async def runs_without_begin(self) -> bool:
         """Whether a statement after the transaction's end would commit by itself."""
         return False

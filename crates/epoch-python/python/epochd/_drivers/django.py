@@ -21,7 +21,7 @@ from .base import Driver, HasFailed, IsOpen, Row, Values
 
 
 class Django(Driver):
-    _is_rollback_requested = False
+    _is_rollback_requested = _has_committed = False
 
     def __init__(self, given: Any) -> None:
         # `django.db.connection` is a proxy for the calling thread's connection.
@@ -84,8 +84,13 @@ class Django(Driver):
         without calling `set_rollback`, and must count as an error.
         """
         set_rollback = self._connection.set_rollback
+        self._has_committed = False
         with transaction.atomic(self._connection.alias, durable=True):
             own_savepoints = self._savepoints()
+            # This hook runs before the application's hooks. A TestCase never commits, and may count
+            # the hooks.
+            if not self._test_blocks():
+                self._connection.on_commit(self._record_commit)
 
             def follow(rollback: bool) -> None:
                 set_rollback(rollback)
@@ -100,6 +105,12 @@ class Django(Driver):
 
     def is_rollback_requested(self) -> bool:
         return self._is_rollback_requested
+
+    def has_committed(self) -> bool:
+        return self._has_committed
+
+    def _record_commit(self) -> None:
+        self._has_committed = True
 
     async def savepoints(self) -> list[str]:
         return self._savepoints()

@@ -105,6 +105,11 @@ class SqlAlchemy(Driver):
     def is_marked_for_rollback(self) -> bool:
         return self._is_session and not self._blocking.is_active
 
+    def has_committed(self) -> bool:
+        # If an `after_commit` hook raises, a session's transaction stays in this state.
+        state = getattr(self._blocking.get_transaction(), "_state", None)
+        return getattr(state, "name", None) == "COMMITTED"
+
     async def runs_without_begin(self) -> bool:
         # After a COMMIT in plain SQL, asyncpg and psycopg2 send no new BEGIN.
         name = self._bind.dialect.driver
