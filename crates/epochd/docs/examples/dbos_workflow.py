@@ -17,7 +17,8 @@ DATABASE_URL = os.environ["DATABASE_URL"]
 client = epochd.connect()
 step = DBOS.step(
     retries_allowed=True,
-    max_attempts=12,
+    max_attempts=20,
+    max_interval_seconds=60,  # nothing renews the grant during a back-off, so stay below the TTL
     # A lost grant never comes back, and what the workflow has read is stale.
     should_retry=lambda error: not isinstance(error, epochd.GrantLost),
 )
