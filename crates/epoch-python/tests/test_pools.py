@@ -81,7 +81,7 @@ async def test_a_barrier_passes_while_waiters_have_the_whole_pool(
 
 @pytest.mark.parametrize("make", [ConnectionPool, AsyncConnectionPool])
 @in_event_loop
-async def test_a_spare_connection_is_configured_like_the_pools_own(
+async def test_a_barrier_waits_for_the_pool_if_the_guard_refuses_its_spare_connection(
     client: epochd.Client, admin: Any, database_url: str, scope: str, make: Any
 ) -> None:
     # This role may use the guard only after SET ROLE.
@@ -95,9 +95,19 @@ async def test_a_spare_connection_is_configured_like_the_pools_own(
         timeout=TIMEOUT,
         open=False,
     )
-    async with entered(pool), entered(pool.connection()), client.grant(scope, barriers=[pool]) as g:
-        fence = admin.execute("SELECT epoch FROM epoch_guard.fences WHERE scope = %s", [scope])
-        assert fence.fetchall() == [(g.epoch,)]
+
+    async def take() -> int:
+        async with client.grant(scope, barriers=[pool]) as g:
+            return g.epoch
+
+    async with entered(pool):
+        async with entered(pool.connection()):
+            taking = asyncio.create_task(take())
+            # The third request is the barrier's, after its spare was refused.
+            await asyncio.to_thread(until, lambda: pool.get_stats()["requests_num"] == 3)
+        epoch = await taking
+    fence = admin.execute("SELECT epoch FROM epoch_guard.fences WHERE scope = %s", [scope])
+    assert fence.fetchall() == [(epoch,)]
 
 
 @pytest.mark.parametrize("kind", ["Engine", "AsyncEngine"])

@@ -15,7 +15,12 @@ from ._grant import Grant
 from ._guard_postgres import PostgresGuard
 from ._guard_sqlite import SqliteGuard
 from ._objects.store import ObjectStore
-from ._pools import borrowed, borrowed_async, is_async_pool, is_blocking_pool
+from ._pools import (
+    call_with_connection,
+    call_with_connection_async,
+    is_async_pool,
+    is_blocking_pool,
+)
 
 
 def raise_barriers(grant: Grant, targets: Sequence[object]) -> None:
@@ -26,8 +31,7 @@ def raise_barriers(grant: Grant, targets: Sequence[object]) -> None:
         elif isinstance(target, ObjectStore):
             grant.advance(target)
         elif is_blocking_pool(target):
-            with borrowed(target) as connection:
-                grant.advance(connection)
+            call_with_connection(target, grant.advance)
         elif is_tool_client(target) or is_async_pool(target) or driver_for(target).is_async:
             raise UsageError(
                 f"the barrier's {type(target).__name__} is async; use `async with` for the grant"
@@ -49,8 +53,7 @@ async def raise_barriers_async(grant: Grant, targets: Sequence[Any]) -> None:
         elif isinstance(target, ObjectStore):
             await grant.objects(target).aadvance()
         elif is_async_pool(target):
-            async with borrowed_async(target) as connection:
-                await grant.advance(connection)
+            await call_with_connection_async(target, grant.advance)
         elif isinstance(target, Gateway) or is_blocking_pool(target):
             await asyncio.to_thread(raise_barriers, grant, [target])
         elif inspect.isawaitable(raised := grant.advance(target)):

@@ -12,7 +12,7 @@ import contextvars
 import inspect
 import os
 import threading
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import (
     AsyncExitStack,
     ExitStack,
@@ -21,11 +21,11 @@ from contextlib import (
     contextmanager,
     suppress,
 )
-from typing import Any
+from typing import Any, Callable
 
 from ._calls import log
 from ._drivers import kinds_of
-from ._errors import Unavailable
+from ._errors import NotReady, Unavailable
 from ._reply import Reply
 
 #: How long a barrier waits for the pool before it opens a spare connection.
@@ -53,8 +53,37 @@ def is_async_pool(target: object) -> bool:
     return bool(kinds_of(target) & _ASYNC)
 
 
+def call_with_connection(pool: Any, call: Callable[[Any], object]) -> None:
+    """Runs a call to the guard on a connection of a blocking engine or pool, or on a spare one."""
+    try:
+        with _borrowed(pool) as connection:
+            call(connection)
+    except NotReady:
+        if not _spare_lacks_setup(pool):
+            raise
+        with _loan(pool) as connection:
+            call(connection)
+
+
+async def call_with_connection_async(pool: Any, call: Callable[[Any], Awaitable[object]]) -> None:
+    """The async form of `call_with_connection`."""
+    try:
+        async with _borrowed_async(pool) as connection:
+            await call(connection)
+    except NotReady:
+        if not _spare_lacks_setup(pool):
+            raise
+        async with _loan(pool) as connection:
+            await call(connection)
+
+
+def _spare_lacks_setup(pool: Any) -> bool:
+    """psycopg hides a pool's `configure` callback, which may set the role that the guard allows."""
+    return any(library == "psycopg_pool" for library, _ in kinds_of(pool))
+
+
 @contextmanager
-def borrowed(pool: Any) -> Iterator[Any]:
+def _borrowed(pool: Any) -> Iterator[Any]:
     """Yields a connection of a blocking engine or pool, or else a spare one."""
     with ExitStack() as stack:
         if _lends_directly(pool):
@@ -74,8 +103,8 @@ def borrowed(pool: Any) -> Iterator[Any]:
 
 
 @asynccontextmanager
-async def borrowed_async(pool: Any) -> AsyncIterator[Any]:
-    """The async form of `borrowed`."""
+async def _borrowed_async(pool: Any) -> AsyncIterator[Any]:
+    """The async form of `_borrowed`."""
     async with AsyncExitStack() as stack:
         if _ASYNCPG in kinds_of(pool):
             yield await _borrow_from_asyncpg(pool, stack)
@@ -170,10 +199,6 @@ def _spare(pool: Any) -> Iterator[Any]:
         return
     conninfo, options = _setting(pool.conninfo), _setting(pool.kwargs)
     with closing(pool.connection_class.connect(conninfo or "", **(options or {}))) as connection:
-        # The callback may set the role that the guard allows. The attribute is private: if a later
-        # version lacks it, the spare fails, and the barrier waits for the pool.
-        if pool._configure:
-            pool._configure(connection)
         yield connection
 
 
@@ -193,8 +218,6 @@ async def _spare_async(pool: Any) -> AsyncIterator[Any]:
     conninfo, options = await _setting_async(pool.conninfo), await _setting_async(pool.kwargs)
     connection = await pool.connection_class.connect(conninfo or "", **(options or {}))
     try:
-        if pool._configure:
-            await pool._configure(connection)
         yield connection
     finally:
         await connection.close()

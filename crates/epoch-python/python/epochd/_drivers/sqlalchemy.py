@@ -106,9 +106,10 @@ class SqlAlchemy(Driver):
         return self._is_session and not self._blocking.is_active
 
     def has_committed(self) -> bool:
-        # If an `after_commit` hook raises, a session's transaction stays in this state.
-        state = getattr(self._blocking.get_transaction(), "_state", None)
-        return getattr(state, "name", None) == "COMMITTED"
+        # A failed commit ends with a rollback, which closes the session's transaction. Only an
+        # `after_commit` hook that raises leaves that transaction behind, inactive.
+        transaction = self._blocking.get_transaction() if self._is_session else None
+        return transaction is not None and not transaction.is_active
 
     async def runs_without_begin(self) -> bool:
         # After a COMMIT in plain SQL, asyncpg and psycopg2 send no new BEGIN.
