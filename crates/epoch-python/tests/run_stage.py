@@ -19,6 +19,7 @@ from temporalio import activity
 from temporalio.api.enums.v1 import EventType
 from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client, WorkflowHandle
+from temporalio.converter import DataConverter
 from temporalio.worker import Worker
 
 import epochd
@@ -143,8 +144,10 @@ class RunStage:
 
 
 @contextlib.asynccontextmanager
-async def run_stage(**options: Any) -> AsyncIterator[RunStage]:
-    temporal = await Client.connect(os.environ["TEMPORAL_ADDRESS"])
+async def run_stage(
+    converter: DataConverter = DataConverter.default, **options: Any
+) -> AsyncIterator[RunStage]:
+    temporal = await Client.connect(os.environ["TEMPORAL_ADDRESS"], data_converter=converter)
     pool = AsyncConnectionPool(os.environ["DATABASE_URL"], min_size=1, max_size=4, open=False)
     async with pool:
         with ThreadPoolExecutor(100) as threads, contextlib.closing(epochd.connect()) as client:

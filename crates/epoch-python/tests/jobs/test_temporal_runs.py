@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import time
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -12,9 +14,12 @@ from job_site import Site
 from run_stage import Run, RunStage, Step, run_stage
 from run_workflows import Misuse, Scripted
 from support import in_event_loop
+from temporalio.api.common.v1 import Payload
 from temporalio.api.enums.v1 import EventType
 from temporalio.client import WorkflowFailureError
 from temporalio.common import RetryPolicy
+from temporalio.contrib.pydantic import pydantic_data_converter
+from temporalio.converter import PayloadCodec
 from temporalio.exceptions import ApplicationError
 from temporalio.worker import Replayer, Worker
 
@@ -286,3 +291,24 @@ async def test_a_worker_without_activities_gets_none() -> None:
         options: Any = {"task_queue": "idle", "workflows": [Misuse], "plugins": [EpochdPlugin()]}
         async with Worker(stage.temporal, **options) as worker:
             assert not worker.config(active_config=True)["activities"]
+
+
+class Reversing(PayloadCodec):
+    async def encode(self, payloads: Sequence[Payload]) -> list[Payload]:
+        return [Payload(data=payload.SerializeToString()[::-1]) for payload in payloads]
+
+    async def decode(self, payloads: Sequence[Payload]) -> list[Payload]:
+        return [Payload.FromString(payload.data[::-1]) for payload in payloads]
+
+
+@slow
+@in_event_loop
+async def test_a_block_works_with_pydantics_converter_and_a_codec() -> None:
+    converter = dataclasses.replace(pydantic_data_converter, payload_codec=Reversing())
+    async with run_stage(converter) as stage:
+        run = await stage.start(stage.script("a"))
+        await stage.step("a")
+        run = await stage.reset(run, 1)
+        (await stage.step("a")).end()
+        await run.result()
+        assert not (await stage.state())["held"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Iterable
-from typing import Callable, Union
+from typing import Any, Callable, Union
 
 from temporalio import activity
 from temporalio.client import AsyncActivityCancelledError, AsyncActivityHandle
@@ -34,7 +34,11 @@ Barriers = Union[Iterable[object], Callable[[str], Iterable[object]]]
 
 
 class GrantActivities:
-    """The three activities of one worker."""
+    """The three activities of one worker.
+
+    Their signatures say `Any`, because the worker's data converter reads them. Before Python 3.12,
+    pydantic's converter refuses a `typing.TypedDict`.
+    """
 
     def __init__(self, client: Client | None, barriers: Barriers) -> None:
         self._client = client
@@ -47,7 +51,7 @@ class GrantActivities:
         return isinstance(getattr(function, "__self__", None), cls)
 
     @activity.defn(name=ACQUIRE)
-    async def acquire(self, request: GrantRequest) -> RunGrant:
+    async def acquire(self, request: Any) -> Any:
         """Waits for the scope in the background, and completes asynchronously.
 
         If waits kept their activity slots, enough of them would starve the holder's steps.
@@ -58,8 +62,9 @@ class GrantActivities:
         activity.raise_complete_async()
 
     @activity.defn(name=REISSUE)
-    async def reissue(self, request: ReissueRequest) -> RunGrant:
+    async def reissue(self, argument: Any) -> Any:
         """Moves a grant that a reset has copied to the next epoch, which fences the old run."""
+        request: ReissueRequest = argument
         client, info = self._client or ambient_client(), activity.info()
         # All attempts of this activity send one request id, so a late one takes no further epoch.
         request_id = unix_ms(info.scheduled_time) * 1000
@@ -71,7 +76,8 @@ class GrantActivities:
                 return RunGrant(handle=handle, run_id=info.workflow_run_id or "")
 
     @activity.defn(name=RELEASE)
-    async def release(self, request: ReleaseRequest) -> None:
+    async def release(self, argument: Any) -> None:
+        request: ReleaseRequest = argument
         client, scope = self._client or ambient_client(), request["scope"]
         if request["handle"] is not None:
             await client.arelease(request["handle"])

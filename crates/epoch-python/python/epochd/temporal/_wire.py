@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from typing import Optional, TypedDict
+from typing import TypedDict
 
 from temporalio.api.common.v1 import Payload
 
@@ -34,7 +34,7 @@ class GrantRequest(TypedDict):
 
     scope: str
     ttl_ms: int
-    wait_ms: Optional[int]  # noqa: UP045 - the SDK evaluates this annotation
+    wait_ms: int | None
     lock_delay_ms: int
     metadata: str
     audience: list[str]
@@ -47,7 +47,7 @@ class ReissueRequest(GrantRequest):
 
 class ReleaseRequest(TypedDict):
     scope: str
-    handle: Optional[str]  # noqa: UP045 - the SDK evaluates this annotation
+    handle: str | None
 
 
 class RunGrant(TypedDict):
