@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Callable
 
 from psycopg_pool import AsyncConnectionPool
-from run_workflows import Misuse, Script, Scripted
+from run_workflows import Misuse, Script, Scripted, Tangled
 from support import epochctl, until
 from temporalio import activity
 from temporalio.api.enums.v1 import EventType
@@ -105,6 +105,12 @@ class RunStage:
         )
         return self.temporal.get_workflow_handle(id, run_id=started.result_run_id)
 
+    async def start_tangled(self, how: str, **options: Any) -> Run:
+        started = await self.temporal.start_workflow(
+            Tangled.run, args=[how, self.script()], id=self.id, task_queue=self.queue, **options
+        )
+        return self.temporal.get_workflow_handle(self.id, run_id=started.result_run_id)
+
     async def reset(self, run: Run, after_steps: int) -> Run:
         """Resets a run to the workflow task that follows this many completed activities."""
         completed = 0
@@ -157,7 +163,7 @@ async def run_stage(
             async with Worker(
                 temporal,
                 task_queue=stage.queue,
-                workflows=[Scripted, Misuse],
+                workflows=[Scripted, Misuse, Tangled],
                 activities=[stage.steered, stage.blocking],
                 activity_executor=threads,
                 plugins=[EpochdPlugin(barriers=[pool])],

@@ -80,6 +80,57 @@ async def _step(script: Script, name: str) -> Any:
 
 
 @workflow.defn
+class Tangled:
+    """Runs the method that `how` names. Each mixes blocks with other tasks or with handlers."""
+
+    @workflow.init
+    def __init__(self, how: str, script: Script) -> None:
+        self._script = script
+        self._has_failed = False
+
+    @workflow.run
+    async def run(self, how: str, script: Script) -> None:
+        await getattr(self, how)()
+
+    @workflow.signal
+    async def fail(self) -> None:
+        self._has_failed = True
+        raise ApplicationError("the handler has failed")
+
+    @workflow.signal
+    async def renew(self) -> None:
+        workflow.continue_as_new(args=["outside", self._script])
+
+    async def outside(self) -> None:
+        await _step(self._script, "outside")
+
+    async def block(self) -> None:
+        async with workflow_grant(self._script.scope):
+            await _step(self._script, "inside")
+
+    async def returns_beside_a_block(self) -> None:
+        self._task = asyncio.create_task(self.block())
+        await self.outside()
+
+    async def fails_beside_a_block(self) -> None:
+        await self.returns_beside_a_block()
+        raise ApplicationError("the run has failed")
+
+    async def fails_after_a_bug(self) -> None:
+        try:
+            async with workflow_grant(self._script.scope):
+                await _step(self._script, "inside")
+                raise KeyError
+        except KeyError:
+            raise ApplicationError("the run has failed") from None
+
+    async def returns_after_a_handlers_failure(self) -> None:
+        async with workflow_grant(self._script.scope):
+            await _step(self._script, "inside")
+            await workflow.wait_condition(lambda: self._has_failed)
+
+
+@workflow.defn
 class Misuse:
     @workflow.run
     async def run(self, how: str) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from job_site import Site
 from run_stage import Run, RunStage, Step, run_stage
-from run_workflows import Misuse, Scripted
+from run_workflows import Misuse, Scripted, Tangled
 from support import in_event_loop
 from temporalio.api.common.v1 import Payload
 from temporalio.api.enums.v1 import EventType
@@ -47,7 +47,7 @@ async def require_fenced(stage: RunStage, site: Site, zombie: Step) -> None:
 
 
 async def require_replays(*runs: Run) -> None:
-    replayer = Replayer(workflows=[Scripted], plugins=[EpochdPlugin()], debug_mode=True)
+    replayer = Replayer(workflows=[Scripted, Tangled], plugins=[EpochdPlugin()], debug_mode=True)
     for run in runs:
         await replayer.replay_workflow(await run.fetch_history())
 
@@ -136,6 +136,38 @@ async def test_the_scope_is_released_however_the_block_ends(ending: str) -> None
             (await stage.step("continued")).end()
         await asyncio.gather(run.result(), return_exceptions=True)
         assert not (await stage.state())["held"]
+        await require_replays(run)
+
+
+@slow
+@pytest.mark.parametrize(
+    ("how", "signal", "status"),
+    [
+        ("returns_beside_a_block", None, "COMPLETED"),
+        ("fails_beside_a_block", None, "FAILED"),
+        ("fails_after_a_bug", None, "FAILED"),
+        ("block", "fail", "FAILED"),
+        ("block", "renew", "CONTINUED_AS_NEW"),
+        ("returns_after_a_handlers_failure", "fail", "FAILED"),
+    ],
+)
+@pytest.mark.parametrize("cached", [0, 10])
+@in_event_loop
+async def test_the_end_of_a_run_releases_its_open_blocks(
+    how: str, signal: str | None, status: str, cached: int
+) -> None:
+    async with run_stage(max_cached_workflows=cached) as stage:
+        run = await stage.start_tangled(how)
+        inside = await stage.step("inside")
+        if "after" in how:
+            inside.end()
+        if signal:
+            await run.signal(signal)
+        if "beside" in how or signal == "renew":
+            (await stage.step("outside")).end()
+        await asyncio.gather(run.result(), return_exceptions=True)
+        described: Any = await run.describe()
+        assert (described.status.name, (await stage.state())["held"]) == (status, False)
         await require_replays(run)
 
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Iterable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, Callable, TypeVar, cast
@@ -90,7 +90,8 @@ class _Block:
         self._request = request
         self._task_queue = task_queue
         self._scope = request["scope"]
-        self._was_entered = self._has_ended = False
+        self._was_entered = False
+        self._releasing: asyncio.Task[None] | None = None
         self._reissuing = asyncio.Lock()
         self.grant: RunGrant | None = None
 
@@ -100,6 +101,9 @@ class _Block:
         # first. So they take turns here.
         self._turn = self._owner.turns.setdefault(self._scope, asyncio.Lock())
         await self._turn.acquire()
+        if self._owner.is_ending:
+            await _never()
+        self._owner.open_blocks.append(self)
         try:
             self.grant = await workflow.execute_activity(
                 ACQUIRE,
@@ -147,7 +151,7 @@ class _Block:
             )
         if self._was_entered:
             raise UsageError("this workflow_grant() was entered before; call it for each block")
-        if any(other._scope == self._scope and not other._has_ended for other in _blocks.get()):
+        if any(other._scope == self._scope and not other._releasing for other in _blocks.get()):
             raise UsageError(
                 f"an enclosing workflow_grant() holds {self._scope!r}, and this one would wait for "
                 "it forever; remove one of them"
@@ -156,24 +160,28 @@ class _Block:
         return run
 
     async def _release(self, error: BaseException | None) -> None:
-        self._has_ended = True
-        release = workflow.start_activity(
-            RELEASE,
-            {"scope": self._scope, "handle": self.grant["handle"] if self.grant else None},
-            task_queue=self._task_queue,
-            start_to_close_timeout=_CALL_TIME,
-            # After a TTL, the scope is free without a release.
-            schedule_to_close_timeout=timedelta(milliseconds=self._request["ttl_ms"]),
-            retry_policy=_RETRIES,
-            summary=self._scope,
-        )
-        finishing = asyncio.create_task(self._finish(release))
-        self._owner.releases.append(finishing)
+        releasing = self.start_release()
         # An ordinary exception is a bug, which fails only the workflow task, and so discards the
         # release. If the release were awaited, it would enter the history, and the mended code
         # would not replay.
-        if not isinstance(error, Exception) or workflow.is_failure_exception(error):
-            await asyncio.shield(finishing)
+        if error is None or _ends_run(error):
+            await asyncio.shield(releasing)
+
+    def start_release(self) -> asyncio.Task[None]:
+        """Schedules the release, unless that was done before."""
+        if self._releasing is None:
+            release = workflow.start_activity(
+                RELEASE,
+                {"scope": self._scope, "handle": self.grant["handle"] if self.grant else None},
+                task_queue=self._task_queue,
+                start_to_close_timeout=_CALL_TIME,
+                # After a TTL, the scope is free without a release.
+                schedule_to_close_timeout=timedelta(milliseconds=self._request["ttl_ms"]),
+                retry_policy=_RETRIES,
+                summary=self._scope,
+            )
+            self._releasing = asyncio.create_task(self._finish(release))
+        return self._releasing
 
     async def _finish(self, release: workflow.ActivityHandle[Any]) -> None:
         try:
@@ -183,6 +191,7 @@ class _Block:
                 "%r stays held until its TTL ends: %s", self._scope, error.cause
             )
         finally:
+            self._owner.open_blocks.remove(self)
             self._turn.release()
 
 
@@ -192,26 +201,50 @@ class WorkflowInbound(worker.WorkflowInboundInterceptor):
     def __init__(self, next: worker.WorkflowInboundInterceptor) -> None:
         super().__init__(next)
         self.turns: dict[str, asyncio.Lock] = {}
-        self.releases: list[asyncio.Task[None]] = []
+        #: The blocks that have got their turn, and whose release has not ended.
+        self.open_blocks: list[_Block] = []
+        #: Whether the run has its outcome, and only waits for releases.
+        self.is_ending = False
 
     def init(self, outbound: worker.WorkflowOutboundInterceptor) -> None:
         super().init(_Outbound(outbound))
 
     async def execute_workflow(self, input: worker.ExecuteWorkflowInput) -> Any:
         _run.set(self)
-        result = await super().execute_workflow(input)
-        # The workflow may have caught an ordinary exception, whose release nobody has awaited.
-        for release in self.releases:
-            await release
+        async with self._ending_on_error():
+            result = await super().execute_workflow(input)
+        await self._end_run()
         return result
 
     async def handle_signal(self, input: worker.HandleSignalInput) -> None:
         _run.set(self)
-        await super().handle_signal(input)
+        async with self._ending_on_error():
+            await super().handle_signal(input)
 
     async def handle_update_handler(self, input: worker.HandleUpdateInput) -> Any:
         _run.set(self)
         return await super().handle_update_handler(input)
+
+    @asynccontextmanager
+    async def _ending_on_error(self) -> AsyncIterator[None]:
+        try:
+            yield
+        except BaseException as error:
+            if _ends_run(error):
+                await self._end_run()
+            raise
+
+    async def _end_run(self) -> None:
+        """Releases the open blocks, because Temporal runs no more of their code after the end."""
+        # The first outcome counts, as it would without this wait. The releases can cause others.
+        if self.is_ending:
+            await _never()
+        self.is_ending = bool(self.open_blocks)
+        for block in self.open_blocks:
+            block.start_release()
+        while self.open_blocks:
+            with suppress(asyncio.CancelledError):
+                await workflow.wait_condition(lambda: not self.open_blocks)
 
 
 class _Outbound(worker.WorkflowOutboundInterceptor):
@@ -254,6 +287,20 @@ def _start_step(
     task.add_done_callback(lambda _: task.cancelled() and not first.done() and first.cancel())
     # An activity's handle is a task without further members.
     return cast("workflow.ActivityHandle[Any]", task)
+
+
+def _ends_run(error: BaseException) -> bool:
+    """Whether `error` ends the run if nothing catches it."""
+    if isinstance(error, Exception):
+        return workflow.is_failure_exception(error)
+    return isinstance(error, (asyncio.CancelledError, workflow.ContinueAsNewError))
+
+
+async def _never() -> None:
+    """Waits until the run has ended."""
+    while True:
+        with suppress(asyncio.CancelledError):
+            await workflow.wait_condition(lambda: False)
 
 
 def _ms(seconds: float) -> int:
