@@ -129,6 +129,11 @@ class Tangled:
             await _step(self._script, "inside")
             await workflow.wait_condition(lambda: self._has_failed)
 
+    async def handles_an_early_signal(self) -> None:
+        async with workflow_grant(self._script.scope):
+            workflow.set_signal_handler("early", self.outside)
+            await _step(self._script, "inside")
+
 
 @workflow.defn
 class Misuse:

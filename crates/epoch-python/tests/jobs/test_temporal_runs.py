@@ -292,6 +292,15 @@ async def test_two_blocks_of_one_run_take_turns() -> None:
         await run.result()
 
 
+@slow
+@in_event_loop
+async def test_a_handler_that_a_block_installs_does_not_get_its_grant() -> None:
+    async with run_stage() as stage:
+        await stage.start_tangled("handles_an_early_signal", start_signal="early")
+        handler, inside = await stage.step("outside"), await stage.step("inside")
+        assert (handler.grant, inside.grant.scope) == (None, stage.scope)
+
+
 @pytest.mark.parametrize(
     "how", ["async with", *(pytest.param(how, marks=slow) for how in ("with", "nested"))]
 )

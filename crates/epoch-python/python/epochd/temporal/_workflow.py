@@ -218,6 +218,8 @@ class WorkflowInbound(worker.WorkflowInboundInterceptor):
 
     async def handle_signal(self, input: worker.HandleSignalInput) -> None:
         _run.set(self)
+        # If the signal came first, `set_signal_handler` starts the handler in the caller's context.
+        _blocks.set(())
         async with self._ending_on_error():
             await super().handle_signal(input)
 
