@@ -134,6 +134,18 @@ class Tangled:
             workflow.set_signal_handler("early", self.outside)
             await _step(self._script, "inside")
 
+    async def starts_a_task_that_takes_the_scope_later(self) -> None:
+        has_ended = asyncio.Event()
+
+        async def later() -> None:
+            await has_ended.wait()
+            await self.block()
+
+        async with workflow_grant(self._script.scope):
+            task = asyncio.create_task(later())
+        has_ended.set()
+        await task
+
 
 @workflow.defn
 class Misuse:

@@ -301,6 +301,15 @@ async def test_a_handler_that_a_block_installs_does_not_get_its_grant() -> None:
         assert (handler.grant, inside.grant.scope) == (None, stage.scope)
 
 
+@slow
+@in_event_loop
+async def test_a_task_that_outlives_its_block_can_take_the_scope_again() -> None:
+    async with run_stage() as stage:
+        run = await stage.start_tangled("starts_a_task_that_takes_the_scope_later")
+        (await stage.step("inside")).end()
+        await run.result()
+
+
 @pytest.mark.parametrize(
     "how", ["async with", *(pytest.param(how, marks=slow) for how in ("with", "nested"))]
 )

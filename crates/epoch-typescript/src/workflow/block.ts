@@ -53,6 +53,10 @@ export class Block {
     private readonly taskQueue: string | undefined,
   ) {}
 
+  get hasEnded(): boolean {
+    return this.#released !== undefined;
+  }
+
   /** Waits for the run's other blocks of the scope. They share a task, so this block's acquire would replace theirs. */
   async takeTurn(): Promise<void> {
     const isFree = () => !turns.has(this.terms.scope) && !isRunEnding;

@@ -67,7 +67,9 @@ export async function withWorkflowGrant<T>(
   let result: T;
   try {
     await block.acquire();
-    result = await enclosing.run([...(enclosing.getStore() ?? []), block], async () => await work());
+    // Code can outlive the block that started it, and then take that block's scope anew.
+    const outers = (enclosing.getStore() ?? []).filter((outer) => outer.terms.scope !== scope);
+    result = await enclosing.run([...outers, block], async () => await work());
   } catch (error) {
     const released = block.release();
     // Pass a bug on without waiting. If nothing catches it, the workflow task fails and Temporal drops the release,
@@ -96,7 +98,7 @@ function blockOf(scope: string, options: WorkflowGrantOptions): Block {
     audience: texts('audience', options.audience ?? []),
     signatures: whole('signatures', options.signatures ?? 1, 1, SIGNATURES_MAX),
   };
-  if (enclosing.getStore()?.some((outer) => outer.terms.scope === scope)) {
+  if (enclosing.getStore()?.some((outer) => outer.terms.scope === scope && !outer.hasEnded)) {
     throw new UsageError(`an enclosing withWorkflowGrant() holds ${JSON.stringify(scope)}; remove the inner one`);
   }
   return new Block(terms, options.taskQueue === undefined ? undefined : text('taskQueue', options.taskQueue));

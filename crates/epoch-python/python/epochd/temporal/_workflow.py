@@ -117,7 +117,8 @@ class _Block:
         except (ActivityError, asyncio.CancelledError) as error:
             await self._release(error)
             raise
-        _blocks.set((*_blocks.get(), self))
+        # A task can outlive the block that started it, and then take that block's scope anew.
+        _blocks.set((*(outer for outer in _blocks.get() if outer._scope != self._scope), self))
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         # The garbage collector closes the coroutine of an evicted run, outside its workflow.

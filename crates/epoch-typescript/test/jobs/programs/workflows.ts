@@ -66,3 +66,10 @@ export function blocksSideBySide(...plans: Plan[]): Promise<unknown[]> {
 export function blockThatIsCaught(plan: Plan): Promise<unknown> {
   return block(plan).catch(String);
 }
+
+export async function blockInCodeThatOutlivesOne(plan: Plan): Promise<unknown> {
+  let hasEnded = false;
+  const [later] = await withWorkflowGrant(plan.scope, () => [condition(() => hasEnded).then(() => block(plan))]);
+  hasEnded = true;
+  return later;
+}

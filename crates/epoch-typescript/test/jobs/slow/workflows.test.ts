@@ -285,6 +285,12 @@ test('two blocks of one scope take turns, and nested blocks of two scopes give a
   assert.deepEqual(await (await run(['nest another'])).result(), [`${scope}/inner`, scope]);
 });
 
+test('code that outlives its block can take the scope again', async (t) => {
+  const { scope, serve, start } = story(t);
+  await serve({ epoch });
+  assert.ok(await (await start('blockInCodeThatOutlivesOne', [{ scope, steps: ['epoch'] }])).result());
+});
+
 test('a mistake fails the workflow at once, and says what to do', async (t) => {
   const { scope, serve, run, start } = story(t);
   const worker = await serve({});
