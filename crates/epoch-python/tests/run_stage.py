@@ -114,7 +114,7 @@ class RunStage:
     async def reset(self, run: Run, after_steps: int) -> Run:
         """Resets a run to the workflow task that follows this many completed activities."""
         completed = 0
-        async for event in run.fetch_history_events():
+        async for event in run.fetch_history_events(wait_new_event=True):
             completed += event.event_type == EventType.EVENT_TYPE_ACTIVITY_TASK_COMPLETED
             is_task = event.event_type == EventType.EVENT_TYPE_WORKFLOW_TASK_COMPLETED
             if is_task and completed == after_steps:

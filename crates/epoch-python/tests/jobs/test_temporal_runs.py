@@ -101,6 +101,20 @@ async def test_a_reset_run_goes_on_under_a_new_epoch(site: Site, after_steps: in
 
 @slow
 @in_event_loop
+async def test_a_local_activity_goes_on_after_a_reset() -> None:
+    async with run_stage() as stage:
+        script = stage.script("a", is_local=True)
+        run = await stage.start(script, task_timeout=timedelta(seconds=3))
+        zombie = await stage.step("a")
+        run = await stage.reset(run, 1)
+        step = await stage.step("a")
+        assert step.grant.epoch > zombie.grant.epoch
+        step.end()
+        await run.result()
+
+
+@slow
+@in_event_loop
 async def test_a_reset_into_a_block_that_has_ended_fails_because_its_reads_are_stale() -> None:
     async with run_stage() as stage:
         run = await stage.start(stage.script("read", "write"))

@@ -276,10 +276,12 @@ def _start_step(
         while True:
             try:
                 return await step
-            except ActivityError as error:
-                if not isinstance(error.cause, ApplicationError) or error.cause.type != RUN_RESET:
+            except (ActivityError, ApplicationError) as error:
+                # A local activity's failure comes without an `ActivityError` around it.
+                cause = error.cause if isinstance(error, ActivityError) else error
+                if not isinstance(cause, ApplicationError) or cause.type != RUN_RESET:
                     raise
-                (run_id,) = error.cause.details
+                (run_id,) = cause.details
             for block, sent in zip(blocks, grants):
                 await block.follow_reset(sent, run_id)
             grants, step = send()
