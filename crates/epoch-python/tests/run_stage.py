@@ -119,11 +119,24 @@ class RunStage:
             is_task = event.event_type == EventType.EVENT_TYPE_WORKFLOW_TASK_COMPLETED
             if is_task and completed == after_steps:
                 break
+        return await self.reset_to(run, event.event_id)
+
+    async def add_task(self, run: Run) -> int:
+        """Causes a workflow task while an activity is pending, and returns its event's id."""
+        await run.signal("unknown")
+        is_signalled = False
+        async for event in run.fetch_history_events(wait_new_event=True):
+            is_signalled |= event.event_type == EventType.EVENT_TYPE_WORKFLOW_EXECUTION_SIGNALED
+            if is_signalled and event.event_type == EventType.EVENT_TYPE_WORKFLOW_TASK_COMPLETED:
+                break
+        return event.event_id
+
+    async def reset_to(self, run: Run, event_id: int) -> Run:
         execution: Any = {"workflow_id": run.id, "run_id": run.run_id}
         request = api.ResetWorkflowExecutionRequest(
             namespace="default",
             workflow_execution=execution,
-            workflow_task_finish_event_id=event.event_id,
+            workflow_task_finish_event_id=event_id,
             request_id=str(uuid.uuid4()),
         )
         answer = await self.temporal.workflow_service.reset_workflow_execution(request)

@@ -101,6 +101,26 @@ async def test_a_reset_run_goes_on_under_a_new_epoch(site: Site, after_steps: in
 
 @slow
 @in_event_loop
+async def test_a_reset_that_repeats_a_reissue_takes_another_epoch(site: Site) -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("a"))
+        await stage.step("a")
+        with site.cluster_paused():
+            run = await stage.reset(run, 1)
+            async for event in run.fetch_history_events(wait_new_event=True):
+                scheduled = event.activity_task_scheduled_event_attributes
+                if scheduled.activity_type.name == "epochd.reissue":
+                    break
+            during_reissue = await stage.add_task(run)
+        zombie = await stage.step("a")
+        await stage.reset_to(run, during_reissue)
+        step = await stage.step("a")
+        assert step.grant.epoch > zombie.grant.epoch
+        await require_fenced(stage, site, zombie)
+
+
+@slow
+@in_event_loop
 async def test_a_local_activity_goes_on_after_a_reset() -> None:
     async with run_stage() as stage:
         script = stage.script("a", is_local=True)

@@ -3,6 +3,7 @@
 // All runs of a workflow id share one task for each scope, and the attempt's number is the server's time. So a retry,
 // a later block and a later run each replace what came before, even if that could not release.
 
+import { createHash } from 'node:crypto';
 import { ApplicationFailure, CompleteAsyncError, Context } from '@temporalio/activity';
 import type { Client } from '../client.js';
 import { AttemptReplaced, ScopeHeld, UsageError } from '../errors.js';
@@ -71,10 +72,8 @@ export class RunGrants {
   }
 
   async #reissue({ execution, signal }: BackgroundActivity, terms: Reissue): Promise<string> {
-    // All attempts of this activity have the same request id, so a late one cannot end the epoch of its retry.
-    const requestId = execution.info.scheduledTimestampMs * 1000;
     try {
-      const handle = await this.client.reissue(terms.handle, optionsOf(terms), requestId);
+      const handle = await this.client.reissue(terms.handle, optionsOf(terms), requestIdOf(execution.runId));
       const barriers = await this.#barriersOf(terms.scope);
       return await this.client.withResumed(handle, { barriers, signal }, () => handle);
     } catch (error) {
@@ -105,6 +104,15 @@ async function begin(): Promise<Execution> {
   const execution = new Execution(Context.current());
   if (!(await execution.begin())) withhold(execution.context, 'Temporal no longer waits for this attempt');
   return execution;
+}
+
+/**
+ * The request id with which a run reissues a grant. All attempts send one id, so a late one takes no further epoch.
+ * The activity's scheduled time would not do: a reset copies it, and the new run would get the old run's epoch.
+ */
+function requestIdOf(runId: string): number {
+  // The leading 1 keeps the id above those of the session's acquires.
+  return parseInt(`1${createHash('sha256').update(runId).digest('hex').slice(0, 12)}`, 16);
 }
 
 function optionsOf({ ttl_ms: ttl, lock_delay_ms: lockDelay, metadata, audience, signatures }: Terms): GrantOptions {

@@ -17,6 +17,8 @@ import type { Plan } from './programs/workflows.js';
 import { beforeServersStop } from './stage.js';
 import { address, namespace, service, temporalClient } from './temporal.js';
 
+type HistoryEvent = proto.temporal.api.history.v1.IHistoryEvent;
+
 /** The messages that the workers have logged, from the level `WARN` on. */
 export const logged: string[] = [];
 export const logger = new DefaultLogger('WARN', ({ message, meta }) => {
@@ -90,12 +92,25 @@ export async function scheduledBy(run: WorkflowHandle): Promise<unknown[]> {
 
 /** Resets a run to the workflow task that followed its first `count` finished activities. */
 export async function reset(run: WorkflowHandle, count: number): Promise<WorkflowHandle> {
-  const { workflowId } = run;
   let finished = 0;
   const point = (await run.fetchHistory()).events?.find((event) => {
     if (event.activityTaskCompletedEventAttributes) finished++;
     return finished >= count && event.workflowTaskCompletedEventAttributes;
   });
+  return resetTo(run, point);
+}
+
+/** Causes a workflow task while an activity is pending, and returns the event of its completion. */
+export async function addTask(run: WorkflowHandle): Promise<HistoryEvent> {
+  await run.signal('unknown');
+  return until(async () => {
+    const events = (await run.fetchHistory()).events ?? [];
+    const signalled = events.findIndex((event) => event.workflowExecutionSignaledEventAttributes);
+    return events.slice(signalled).find((event) => event.workflowTaskCompletedEventAttributes);
+  });
+}
+
+export async function resetTo({ workflowId }: WorkflowHandle, point?: HistoryEvent): Promise<WorkflowHandle> {
   const request = { namespace, workflowExecution: { workflowId }, reason: 'a test', requestId: randomUUID() };
   const { runId } = await service.resetWorkflowExecution({ ...request, workflowTaskFinishEventId: point?.eventId });
   return temporalClient.workflow.getHandle(workflowId, runId);

@@ -16,7 +16,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from .._calls import log
 from .._client import Client, ambient_client
 from .._errors import AttemptReplaced, ScopeHeld, UsageError
-from ._attempts import attempt_of_run, unix_ms
+from ._attempts import attempt_of_run, request_id_of_run
 from ._steps import final_if_lost
 from ._wire import (
     ACQUIRE,
@@ -66,8 +66,7 @@ class GrantActivities:
         """Moves a grant that a reset has copied to the next epoch, which fences the old run."""
         request: ReissueRequest = argument
         client, info = self._client or ambient_client(), activity.info()
-        # All attempts of this activity send one request id, so a late one takes no further epoch.
-        request_id = unix_ms(info.scheduled_time) * 1000
+        request_id = request_id_of_run(info)
         with final_if_lost():
             handle = await client._reissue(
                 request["handle"], request_id, request["lock_delay_ms"], request["metadata"]

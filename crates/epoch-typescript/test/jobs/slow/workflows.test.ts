@@ -16,7 +16,7 @@ import { until } from '../../support/cluster.js';
 import { start as startProcess } from '../stage.js';
 import { address, temporalClient } from '../temporal.js';
 import { failureOf, Hang, logged, logger, outcomeOf, pool, reset, scheduledBy, stateOf, story } from '../workflows.js';
-import { activityPollers, workflowBundle, workflowsPath } from '../workflows.js';
+import { activityPollers, addTask, resetTo, workflowBundle, workflowsPath } from '../workflows.js';
 
 const epoch = () => Promise.resolve(currentGrant().epoch);
 const isHeld = async (scope: string) => (await stateOf(scope)).held;
@@ -57,6 +57,27 @@ test('a replaced run', async (all) => {
     const [after] = await fence();
     assert.deepEqual([epochs, after === before], [[after, after, after], false]);
     assert.equal((await scheduledBy(next)).filter((type) => type === 'epochd.reissue').length, 1);
+  });
+
+  await all.test('a reset that repeats a reissue takes another epoch', async (t) => {
+    const [hang, reissuing] = [new Hang<Grant>(t), new Hang(t)];
+    const { serve, run, write } = story(t);
+    let issues = 0;
+    const barriers = async () => {
+      if (issues++ > 0) await reissuing.wait();
+      return [pool];
+    };
+    await serve({ stuck: () => hang.wait(currentGrant()) }, { plugins: [epochdPlugin({ client, barriers })] });
+    const first = await run(['stuck']);
+    await hang.reached();
+    const second = await reset(first, 1);
+    await reissuing.reached();
+    const duringReissue = await addTask(second);
+    reissuing.end();
+    const zombie = await hang.reached();
+    await resetTo(second, duringReissue);
+    assert.ok((await hang.reached()).epoch > zombie.epoch);
+    assert.equal(await outcomeOf(write('zombie', zombie)), 'Superseded');
   });
 
   await all.test('a reset into a block whose grant is gone fails, because its read is stale', async (t) => {
