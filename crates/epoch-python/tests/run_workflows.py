@@ -28,6 +28,7 @@ class Script:
     #: The options of `workflow_grant`. With None, the workflow takes no grant.
     options: dict[str, Any] | None = field(default_factory=dict)
     seconds: float = 3600
+    total_seconds: float | None = None
     beat_seconds: float | None = None
     attempts: int = 0
     activity: str = "step"
@@ -74,6 +75,8 @@ async def _step(script: Script, name: str) -> Any:
     }
     if script.is_local:
         return await workflow.execute_local_activity(script.activity, name, **options)
+    if script.total_seconds:
+        options["schedule_to_close_timeout"] = timedelta(seconds=script.total_seconds)
     if script.beat_seconds:
         options["heartbeat_timeout"] = timedelta(seconds=script.beat_seconds)
     return await workflow.execute_activity(script.activity, name, activity_id=name, **options)

@@ -48,6 +48,21 @@ async def test_its_grant_ends_and_it_gets_no_new_one(how: str) -> None:
             await hold(stage, step)
 
 
+@slow
+@in_event_loop
+async def test_a_reset_of_the_workflow_restarts_the_schedule_to_close_time_out() -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("a", options=None, total_seconds=5))
+        await stage.step("a")
+        during_step = await stage.add_task(run)
+        with pytest.raises(WorkflowFailureError):
+            await run.result()
+        await stage.reset_to(run, during_step)
+        step = await stage.step("a")
+        await hold(stage, step)
+        assert await stage.write(step, "in time")
+
+
 class Late(worker.Interceptor):
     """Hands each activity to the plugin only after `gate` is set, as a paused worker would."""
 

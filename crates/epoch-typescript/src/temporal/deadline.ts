@@ -69,7 +69,9 @@ export class ActivityDeadline implements Deadline {
     // A time-out of 0 means none.
     const limit = (ms: number) => (ms > 0 ? ms : Infinity);
     const attemptEndMs = earliestStartMs + limit(info.startToCloseTimeoutMs);
-    return Math.min(attemptEndMs, info.scheduledTimestampMs + limit(info.scheduleToCloseTimeoutMs));
+    // A workflow's reset restarts the schedule-to-close time-out, but keeps the first scheduled time.
+    const sinceMs = Math.max(info.scheduledTimestampMs, info.attempt > 1 ? 0 : info.currentAttemptScheduledTimestampMs);
+    return Math.min(attemptEndMs, sinceMs + limit(info.scheduleToCloseTimeoutMs));
   }
 
   #nextAskMs(): number {

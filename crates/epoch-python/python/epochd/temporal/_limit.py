@@ -33,7 +33,11 @@ class ActivityLimit:
             info.start_to_close_timeout.total_seconds() if info.start_to_close_timeout else None
         )
         if info.schedule_to_close_timeout:
-            left = info.scheduled_time + info.schedule_to_close_timeout - info.started_time
+            since = info.scheduled_time
+            if info.attempt == 1:
+                # A workflow's reset restarts this time-out, but keeps the first scheduled time.
+                since = max(since, info.current_attempt_scheduled_time)
+            left = since + info.schedule_to_close_timeout - info.started_time
             seconds = min(left.total_seconds(), seconds or math.inf)
         self._seconds = math.inf if seconds is None else seconds
         self._arrival = _native.lease_clock()

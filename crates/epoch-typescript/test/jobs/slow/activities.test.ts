@@ -11,7 +11,7 @@ import { buildEarlierRelease } from '../../support/release.js';
 import { start as startProcess } from '../stage.js';
 import { olderAttemptLast, stuckAttempt } from '../stories.js';
 import { address, HOUR_S, namespace, seconds, service, temporal } from '../temporal.js';
-import { activityPollers, failureOf, Hang, logged, outcomeOf, pool, stateOf, story } from '../workflows.js';
+import { activityPollers, addTask, failureOf, Hang, logged, outcomeOf, pool, resetTo, stateOf, story } from '../workflows.js';
 
 const ONCE = { maximumAttempts: 1 };
 const isHeld = async (scope: string) => (await stateOf(scope)).held;
@@ -62,6 +62,19 @@ for (const limit of ['startToCloseTimeout', 'scheduleToCloseTimeout']) {
     assert.deepEqual([outcomes, await stored()], [['GrantLost', 'GrantLost', 'GrantLost'], ['next']]);
   });
 }
+
+test('a reset of the workflow restarts the scheduleToCloseTimeout', async (t) => {
+  const hang = new Hang(t);
+  const { scope, serve, start, write, stored } = story(t);
+  let calls = 0;
+  await serve({ step: () => (calls++ === 0 ? hang.wait() : client.withGrant(scope, (g) => write('in time', g))) });
+  const run = await start('outside', [{ steps: ['step'], activity: { scheduleToCloseTimeout: '5s' } }]);
+  await hang.reached();
+  const duringStep = await addTask(run);
+  await failureOf(run);
+  await (await resetTo(run, duringStep)).result();
+  assert.deepEqual(await stored(), ['in time']);
+});
 
 test('an overdue activity leaves the queue, and with a lock delay only stops renewing', async (t) => {
   const hang = new Hang(t);
