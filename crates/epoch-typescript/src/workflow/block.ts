@@ -13,6 +13,8 @@ import {
 import { ACQUIRE, type Issued, REISSUE, type Reissue, RELEASE, type Release, type Terms } from './wire.js';
 
 const RETRY = { maximumInterval: '10s' } as const;
+/** How long one attempt to release may take, and so how long a dead worker delays the release. */
+const RELEASE_MS = 20_000;
 /**
  * The options of an activity that may wait for the scope or for a barrier. One attempt waits for at most 24 h. The
  * heartbeat's time-out is how long a dead worker delays the run.
@@ -91,7 +93,7 @@ export class Block {
     return (this.#released ??= CancellationScope.nonCancellable(async () => {
       try {
         // After the TTL, the grant has expired by itself.
-        const options = { scheduleToCloseTimeout: ttlMs, retry: RETRY };
+        const options = { scheduleToCloseTimeout: ttlMs, startToCloseTimeout: RELEASE_MS, retry: RETRY };
         await this.#call(RELEASE, { scope, handle: this.issued?.handle ?? null }, options);
       } catch (error) {
         log.warn(`epochd: ${JSON.stringify(scope)} was not released, and is held until its TTL ends`, { error });

@@ -4,12 +4,12 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Client as McpClient } from '@modelcontextprotocol/sdk/client/index.js';
 import { StreamableHTTPClientTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
-import { activityInfo } from '@temporalio/activity';
+import { activityInfo, CompleteAsyncError, type Context } from '@temporalio/activity';
 import type { WorkflowHandle } from '@temporalio/client';
 import { bundleWorkflowCode, Worker } from '@temporalio/worker';
 import { currentGrant, type Grant } from 'epochd';
 import { fenceTools } from 'epochd/gateway';
-import { epochdPlugin, fenceActivities } from 'epochd/temporal';
+import { type ActivityFence, epochdPlugin, fenceActivities } from 'epochd/temporal';
 import { serve as serveHttp, startGatewayWith } from '../../gateway/servers.js';
 import { client, nodes, pin, subject } from '../../postgres/stage.js';
 import { until } from '../../support/cluster.js';
@@ -158,6 +158,19 @@ test('the scope is released', async (all) => {
     await both.signal('go');
     await failureOf(both);
     assert.deepEqual([await isHeld(scope), await isHeld(other)], [false, false]);
+  });
+
+  await all.test('by a retry, if the worker that had the release is lost', async (t) => {
+    const { scope, serve, run } = story(t);
+    const lose = ({ info }: Context): ActivityFence => {
+      const isLost = info.activityType === 'epochd.release' && info.attempt === 1;
+      const silence = () => Promise.reject(new CompleteAsyncError());
+      return { inbound: { execute: (input, next) => (isLost ? silence() : next(input)) } };
+    };
+    await serve({}, { interceptors: { activity: [lose] } });
+    const workflow = await run([], { grant: { ttl: '24h' } });
+    await until(async () => (await workflow.describe()).status.name === 'COMPLETED');
+    assert.equal(await isHeld(scope), false);
   });
 
   await all.test('but not after a bug, so that the mended code can go on', async (t) => {
