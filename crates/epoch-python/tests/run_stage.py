@@ -74,6 +74,8 @@ class Step:
 class RunStage:
     """One worker on its own task queue, and one row of the table `job` for its scope."""
 
+    worker: Worker
+
     def __init__(self, temporal: Client, client: epochd.Client, pool: AsyncConnectionPool) -> None:
         self.temporal, self.client, self.pool = temporal, client, pool
         self.id = self.queue = uuid.uuid4().hex
@@ -182,7 +184,7 @@ async def run_stage(
                 plugins=[EpochdPlugin(barriers=[pool])],
                 debug_mode=True,
                 **options,
-            ):
+            ) as stage.worker:
                 try:
                     yield stage
                 finally:

@@ -63,6 +63,20 @@ async def test_a_reset_of_the_workflow_restarts_the_schedule_to_close_time_out()
         assert await stage.write(step, "in time")
 
 
+@slow
+@in_event_loop
+async def test_a_workers_shutdown_leaves_an_activity_its_grant() -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("a", attempts=1))
+        step = await stage.step("a")
+        stopping = asyncio.create_task(stage.worker.shutdown())
+        await step.do(activity.wait_for_cancelled)
+        assert await stage.write(step, "saved")
+        step.end()
+        await stopping
+        await run.terminate()
+
+
 class Late(worker.Interceptor):
     """Hands each activity to the plugin only after `gate` is set, as a paused worker would."""
 

@@ -54,7 +54,7 @@ class ActivityLimit:
             return _PAST_DEADLINE
         # In a process pool, the SDK reads the cancellation from a manager, which may have exited.
         with contextlib.suppress(OSError, EOFError):
-            if self._context and self._context.copy().run(activity.is_cancelled):
+            if self._context and self._context.copy().run(_is_cancelled_by_temporal):
                 return "Temporal has cancelled it"
         return None
 
@@ -89,6 +89,15 @@ class ActivityLimit:
             yield
         finally:
             asking.cancel()
+
+
+def _is_cancelled_by_temporal() -> bool:
+    """A worker's shutdown cancels its activities too, but Temporal still waits for them."""
+    if not activity.is_cancelled():
+        return False
+    # A process pool's child gets no details.
+    details = activity.cancellation_details()
+    return not (details.worker_shutdown if details else activity.is_worker_shutdown())
 
 
 def _age_by_wall_clock(info: activity.Info) -> float:
