@@ -396,3 +396,20 @@ async def test_a_block_works_with_pydantics_converter_and_a_codec() -> None:
         (await stage.step("a")).end()
         await run.result()
         assert not (await stage.state())["held"]
+
+
+@slow
+@in_event_loop
+async def test_a_failed_barrier_is_logged_and_retried(caplog: pytest.LogCaptureFixture) -> None:
+    async with run_stage() as stage:
+        errors = [OSError("the database is down")]
+
+        def barriers(_scope: str) -> list[object]:
+            if errors:
+                raise errors.pop()
+            return [stage.pool]
+
+        plugins = [EpochdPlugin(barriers=barriers)]
+        async with Worker(stage.temporal, task_queue=stage.scope, plugins=plugins):
+            await (await stage.start(stage.script(options={"task_queue": stage.scope}))).result()
+        assert f"{stage.scope!r} was not acquired: the database is down" in caplog.text

@@ -105,6 +105,8 @@ class GrantActivities:
                 message = "the worker has shut down or stopped waiting; the retry waits again"
                 await pending.fail(ApplicationError(message, type="Unavailable"))
             elif error := taking.exception():
+                # The SDK logs only the failures of activities that it runs itself.
+                log.warning("%r was not acquired: %s", request["scope"], error)
                 await pending.fail(_failure(error, request))
             else:
                 await pending.complete(taking.result())
