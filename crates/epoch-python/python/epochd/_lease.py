@@ -156,6 +156,13 @@ class Lease:
                     "commit that first, or take the scope in the same task both times: "
                     "asyncio.gather starts new tasks, and so does wait_for before Python 3.12"
                 )
+            elif any(
+                step.is_step and step.attempt is self.attempt
+                for step in held_leases()
+                if step.arguments.scope == self.arguments.scope
+            ):
+                state = "is held by the grant that this step has resumed"
+                next_step = "use current_grant() instead of a new grant"
             raise ScopeHeld(
                 f"{self.arguments.scope!r} {state}, after a wait of {self.arguments.wait:g} s; "
                 f"{next_step}",

@@ -413,3 +413,13 @@ async def test_a_failed_barrier_is_logged_and_retried(caplog: pytest.LogCaptureF
         async with Worker(stage.temporal, task_queue=stage.scope, plugins=plugins):
             await (await stage.start(stage.script(options={"task_queue": stage.scope}))).result()
         assert f"{stage.scope!r} was not acquired: the database is down" in caplog.text
+
+
+@slow
+@in_event_loop
+async def test_a_step_that_acquires_its_workflows_scope_is_told_to_use_that_grant() -> None:
+    async with run_stage() as stage:
+        await stage.start(stage.script("a"))
+        step = await stage.step("a")
+        with pytest.raises(epochd.ScopeHeld, match="use current_grant"):
+            await step.do(stage.client.grant(stage.scope).__aenter__)
