@@ -46,6 +46,11 @@ export class Grant {
     register(this, hold);
   }
 
+  /** @internal Ends the grant with `loss`, without waiting for its block. */
+  static dismiss(grant: Grant, loss: GrantLost): void {
+    grant.#hold.dismiss(loss);
+  }
+
   /** @internal Runs `work` as the hold's block. */
   static async within<T>(hold: Hold, work: (grant: Grant) => T | PromiseLike<T>): Promise<T> {
     const grant = new Grant(hold);

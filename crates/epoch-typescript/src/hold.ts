@@ -65,9 +65,9 @@ export class Hold implements Lease {
     this.signal = polling(this.#lost.signal, () => this.loss());
     this.closed = new Promise((resolve) => (this.#markClosed = resolve));
     const givenUp = delivery?.deadline?.signal;
-    if (givenUp ?? (delivery && handle)) this.#dismissed = new AbortController();
+    if (givenUp ?? handle) this.#dismissed = new AbortController();
     this.dismissal = this.#dismissed?.signal;
-    this.#stopListening = givenUp && onAbort(givenUp, () => this.#dismiss(givenUp.reason as GrantLost));
+    this.#stopListening = givenUp && onAbort(givenUp, () => this.dismiss(givenUp.reason as GrantLost));
     addHold(this);
   }
 
@@ -84,7 +84,7 @@ export class Hold implements Lease {
   }
 
   get abandonment(): GrantLost | undefined {
-    // These reads check the clock, and call `#dismiss` if the time is over.
+    // These reads check the clock, and call `dismiss` if the time is over.
     if (!this.#delivery?.deadline?.signal.aborted) this.#stepSession?.loss();
     return this.#abandonment;
   }
@@ -189,6 +189,21 @@ export class Hold implements Lease {
     this.#review();
   }
 
+  /** Ends the grant because the attempt is over, without waiting for the block, which may hang. */
+  dismiss({ message, detail }: GrantLost): void {
+    if (this.#dismissed?.signal.aborted || this.state === 'closing') return;
+    const loss = new GrantLost(message, { ...detail, scope: this.scope, epoch: this.epoch });
+    this.#abandonment = loss;
+    this.#lost.abort(this.loss());
+    this.#dismissed?.abort(loss);
+    // A lock delay protects a resource that cannot refuse the block's late write, and only an expiry starts it. A
+    // given-up step sends no last keepalive either.
+    const mustExpire = this.epoch > 0 && this.#session.request.lockDelayMs > 0;
+    if (mustExpire || this.#session.isKept) this.#session.stop(loss);
+    this.#review();
+    if (!mustExpire) this.#close(loss);
+  }
+
   /** Returns `AttemptReplaced` if `error` is a loss and a higher attempt has begun. Otherwise returns `error`. */
   explain(error: unknown): Promise<unknown> {
     return this.#delivery?.explain(this.#session.cluster, error) ?? Promise.resolve(error);
@@ -267,22 +282,7 @@ export class Hold implements Lease {
     const message =
       `this step has lost the grant of ${JSON.stringify(this.scope)} at epoch ${this.epoch}: a higher attempt has ` +
       "begun, or the step's keepalives went unanswered for the TTL; stop, and leave the step to its retry";
-    this.#dismiss(new GrantLost(message, { reason: 'SESSION_EXPIRED' }));
-  }
-
-  /** Ends the grant because the attempt is over, without waiting for the block, which may hang. */
-  #dismiss({ message, detail }: GrantLost): void {
-    if (this.#dismissed?.signal.aborted || this.state === 'closing') return;
-    const loss = new GrantLost(message, { ...detail, scope: this.scope, epoch: this.epoch });
-    this.#abandonment = loss;
-    this.#lost.abort(this.loss());
-    this.#dismissed?.abort(loss);
-    // A lock delay protects a resource that cannot refuse the block's late write, and only an expiry starts it. A
-    // given-up step sends no last keepalive either.
-    const mustExpire = this.epoch > 0 && this.#session.request.lockDelayMs > 0;
-    if (mustExpire || this.#session.isKept) this.#session.stop(loss);
-    this.#review();
-    if (!mustExpire) this.#close(loss);
+    this.dismiss(new GrantLost(message, { reason: 'SESSION_EXPIRED' }));
   }
 
   #review(): void {

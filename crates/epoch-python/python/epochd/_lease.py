@@ -207,6 +207,19 @@ class Lease:
         else:
             calls().post(self._poll_limit, _LIMIT_POLL_MS)
 
+    def end_when(self, is_cancelled: Callable[[], bool]) -> None:
+        """Like `_poll_limit`, for work that has no attempt. Call it in the results thread."""
+        if self._session.is_ended:
+            return
+        if is_cancelled():
+            message = (
+                f"the grant of {self.arguments.scope!r} has ended with its cancelled work; stop"
+            )
+            self._lose_with_attempt(GrantLost(message))
+            self._session.end(is_working=True)
+        else:
+            calls().post(functools.partial(self.end_when, is_cancelled), _LIMIT_POLL_MS)
+
     @property
     def barriers(self) -> list[object]:
         """The barriers that have committed under this epoch, also in an earlier block."""

@@ -77,6 +77,19 @@ async def test_a_workers_shutdown_leaves_an_activity_its_grant() -> None:
         await run.terminate()
 
 
+@slow
+@in_event_loop
+async def test_a_stuck_local_activity_stops_renewing_its_workflows_grant() -> None:
+    async with run_stage() as stage:
+        script = stage.script("a", is_local=True, seconds=3, attempts=1, options={"ttl": 3})
+        run = await stage.start(script)
+        step = await stage.step("a")
+        await run.terminate()
+        await stage.until(lambda state: not state["held"])
+        with pytest.raises(epochd.GrantLost, match="cancelled"):
+            await stage.write(step, "late")
+
+
 class Late(worker.Interceptor):
     """Hands each activity to the plugin only after `gate` is set, as a paused worker would."""
 

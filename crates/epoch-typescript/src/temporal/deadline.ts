@@ -80,9 +80,9 @@ export class ActivityDeadline implements Deadline {
   }
 
   #cancel(): void {
-    const { message } = Object(this.execution.context.cancellationSignal.reason) as Partial<Error>;
-    // A worker's shutdown cancels its activities too, but Temporal still waits for them, and they may finish.
-    if (message === 'WORKER_SHUTDOWN' || this.signal.aborted) return;
+    const { cancellationSignal } = this.execution.context;
+    if (isShutdown(cancellationSignal) || this.signal.aborted) return;
+    const { message } = Object(cancellationSignal.reason) as Partial<Error>;
     this.isCancelled = true;
     this.#giveUp(`it was cancelled (${message ?? 'by Temporal'})`);
   }
@@ -94,4 +94,9 @@ export class ActivityDeadline implements Deadline {
       'its grants have ended and it gets no new one, so stop';
     this.#givenUp.abort(new GrantLost(message, { reason: GIVEN_UP, cause }));
   }
+}
+
+/** A worker's shutdown cancels its activities too, but Temporal still waits for them, and they may finish. */
+export function isShutdown(cancellation: AbortSignal): boolean {
+  return (Object(cancellation.reason) as Partial<Error>).message === 'WORKER_SHUTDOWN';
 }

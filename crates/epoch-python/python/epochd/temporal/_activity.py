@@ -41,19 +41,16 @@ class ActivityInbound(worker.ActivityInboundInterceptor):
         info = activity.info()
         named = attempt_of(info)
         if named is None or info.activity_type in OWN_ACTIVITIES:
-            return await run_step(self.next, input, self._client)
+            with _loss_as_cancellation():
+                return await run_step(self.next, input, self._client)
         limit = ActivityLimit(info)
         attempt = Attempt(*named, limit)
         try:
-            async with limit.corrected(self._temporal, info):
-                if is_in_process_pool(input):
-                    return await self._run_in_pool(attempt, limit, input)
-                return await self._run_here(attempt, limit, input)
-        except GrantLost as lost:
-            # Temporal would report a failure as such, and fail a workflow that it is cancelling.
-            if activity.is_cancelled():
-                raise CancelledError(str(lost)) from lost
-            raise
+            with _loss_as_cancellation():
+                async with limit.corrected(self._temporal, info):
+                    if is_in_process_pool(input):
+                        return await self._run_in_pool(attempt, limit, input)
+                    return await self._run_here(attempt, limit, input)
         finally:
             await self._check_report(attempt, limit)
 
@@ -97,6 +94,17 @@ class ActivityInbound(worker.ActivityInboundInterceptor):
                 "check the clock of Temporal's server, and run `epochctl task clear` for the task",
                 type="AttemptReplaced",
             )
+
+
+@contextmanager
+def _loss_as_cancellation() -> Iterator[None]:
+    """Temporal would report a failure as such, and fail a workflow that it is cancelling."""
+    try:
+        yield
+    except GrantLost as lost:
+        if activity.is_cancelled():
+            raise CancelledError(str(lost)) from lost
+        raise
 
 
 def _suspicion(attempt: Attempt) -> str | None:

@@ -8,6 +8,7 @@ import contextvars
 import math
 import time
 from collections.abc import AsyncIterator
+from typing import Callable
 
 from temporalio import activity
 from temporalio.client import Client
@@ -42,20 +43,18 @@ class ActivityLimit:
         self._seconds = math.inf if seconds is None else seconds
         self._arrival = _native.lease_clock()
         self.deadline = self._arrival + self._seconds
-        self._context: contextvars.Context | None = None
+        self._is_cancelled: Callable[[], bool] | None = None
 
     def bind(self) -> None:
         """Remembers the calling activity, so that any thread can check for its cancellation."""
-        self._context = contextvars.copy_context()
+        self._is_cancelled = cancellation_check()
 
     def reason(self) -> str | None:
         """Returns why Temporal has given the attempt up, or None if it has not."""
         if _native.lease_clock() >= self.deadline:
             return _PAST_DEADLINE
-        # In a process pool, the SDK reads the cancellation from a manager, which may have exited.
-        with contextlib.suppress(OSError, EOFError):
-            if self._context and self._context.copy().run(_is_cancelled_by_temporal):
-                return "Temporal has cancelled it"
+        if self._is_cancelled and self._is_cancelled():
+            return "Temporal has cancelled it"
         return None
 
     def may_have_timed_out(self, info: activity.Info) -> bool:
@@ -89,6 +88,19 @@ class ActivityLimit:
             yield
         finally:
             asking.cancel()
+
+
+def cancellation_check() -> Callable[[], bool]:
+    """Returns a check for the calling activity's cancellation, which any thread may call."""
+    context = contextvars.copy_context()
+
+    def is_cancelled() -> bool:
+        # In a process pool, the SDK reads the cancellation from a manager, which may have exited.
+        with contextlib.suppress(OSError, EOFError):
+            return context.copy().run(_is_cancelled_by_temporal)
+        return False
+
+    return is_cancelled
 
 
 def _is_cancelled_by_temporal() -> bool:

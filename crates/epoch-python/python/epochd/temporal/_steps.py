@@ -12,8 +12,11 @@ from typing import Any, Callable
 from temporalio import activity, worker
 from temporalio.exceptions import ApplicationError
 
+from .._calls import calls
 from .._client import Client, ambient_client
 from .._errors import GrantLost
+from .._grant import Grant
+from ._limit import cancellation_check
 from ._wire import RUN_RESET, grants_in
 
 
@@ -34,7 +37,8 @@ async def run_step(
     async with AsyncExitStack() as grants:
         for handle in handles:
             with final_if_lost():
-                await grants.enter_async_context((client or ambient_client()).resume(handle))
+                resumed = (client or ambient_client()).resume(handle)
+                _limit_if_local(await grants.enter_async_context(resumed))
         return await next.execute_activity(input)
 
 
@@ -80,11 +84,17 @@ def _handles_of(input: worker.ExecuteActivityInput) -> list[str]:
     return [grant["handle"] for grant in grants]
 
 
+def _limit_if_local(grant: Grant) -> None:
+    """A local activity has no attempt to end its grant. The SDK also cancels it at its time-out."""
+    if activity.info().is_local:
+        calls().post(functools.partial(grant._lease.end_when, cancellation_check()))
+
+
 def _run_blocking(
     client: Client | None, handles: list[str], run: Callable[..., Any], *arguments: Any
 ) -> Any:
     with ExitStack() as grants:
         for handle in handles:
             with final_if_lost():
-                grants.enter_context((client or ambient_client()).resume(handle))
+                _limit_if_local(grants.enter_context((client or ambient_client()).resume(handle)))
         return run(*arguments)

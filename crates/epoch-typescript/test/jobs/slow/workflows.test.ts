@@ -89,6 +89,18 @@ test('a replaced run', async (all) => {
     assert.deepEqual([await stored(), await isHeld(scope)], [['once'], false]);
   });
 
+  await all.test('a stuck local activity stops renewing at its time-out', async (t) => {
+    const hang = new Hang<Grant>(t);
+    const { scope, serve, run, write } = story(t);
+    await serve({ stuck: () => hang.wait(currentGrant()) });
+    const activity = { startToCloseTimeout: '3s', retry: { maximumAttempts: 1 } } as const;
+    const first = await run(['local stuck'], { grant: { ttl: '3s' }, activity });
+    const zombie = await hang.reached();
+    await first.terminate();
+    await client.withGrant(scope, { wait: '30s' }, () => undefined);
+    assert.equal(await outcomeOf(write('zombie', zombie)), 'GrantLost');
+  });
+
   await all.test('a step whose grant has expired does not run, and is not retried', async (t) => {
     const { scope, serve, run, fence } = story(t);
     await serve({ never: () => assert.fail('the step has run') });
