@@ -71,6 +71,16 @@ class Step:
                 answer.set_exception(error)
 
 
+@activity.defn
+def in_child(name: str) -> int:
+    """A step for a process pool. With the name "release", it ends its workflow's grant."""
+    grant = epochd.current_grant()
+    if name == "release":
+        with epochd.connect() as client:
+            client.release(grant.detach())
+    return grant.epoch
+
+
 class RunStage:
     """One worker on its own task queue, and one row of the table `job` for its scope."""
 

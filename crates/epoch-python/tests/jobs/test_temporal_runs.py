@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import multiprocessing
 import time
 from collections.abc import Sequence
+from concurrent.futures import ProcessPoolExecutor
 from datetime import timedelta
 from typing import Any
 
 import pytest
 from job_site import Site
-from run_stage import Run, RunStage, Step, run_stage
+from run_stage import Run, RunStage, Step, in_child, run_stage
 from run_workflows import Misuse, Scripted, Tangled
 from support import in_event_loop
 from temporalio.api.common.v1 import Payload
@@ -21,7 +23,7 @@ from temporalio.common import RetryPolicy
 from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.converter import PayloadCodec
 from temporalio.exceptions import ApplicationError
-from temporalio.worker import Replayer, Worker
+from temporalio.worker import Replayer, SharedStateManager, Worker
 
 import epochd
 from epochd.temporal import EpochdPlugin
@@ -306,6 +308,34 @@ async def test_blocking_and_local_activities_find_the_grant(is_local: bool) -> N
         run = await stage.start(stage.script("a", "b", activity="blocking", is_local=is_local))
         first, second = await run.result()
         assert first == second > 0
+
+
+@slow
+@in_event_loop
+async def test_activities_in_a_process_pool_find_the_grant_and_its_loss() -> None:
+    processes = multiprocessing.get_context("spawn")
+    with ProcessPoolExecutor(1, processes) as pool, processes.Manager() as manager:
+        async with run_stage() as stage:
+            stage.queue = stage.scope
+            async with Worker(
+                stage.temporal,
+                task_queue=stage.queue,
+                workflows=[Scripted],
+                activities=[in_child],
+                activity_executor=pool,
+                max_concurrent_activities=1,
+                shared_state_manager=SharedStateManager.create_from_multiprocessing(manager),
+                plugins=[EpochdPlugin(client=stage.client)],
+                debug_mode=True,
+            ):
+                run = await stage.start(stage.script("a", "b", activity="in_child"))
+                first, second = await run.result()
+                assert first == second > 0
+                run = await stage.start(stage.script("release", "b", activity="in_child"))
+                with pytest.raises(WorkflowFailureError) as raised:
+                    await run.result()
+                failure: Any = raised.value.cause.__cause__
+                assert (failure.type, failure.non_retryable) == ("GrantLost", True)
 
 
 @slow
