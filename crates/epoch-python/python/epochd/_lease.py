@@ -132,9 +132,13 @@ class Lease:
         return self._outlived
 
     @property
+    def is_resumed(self) -> bool:
+        return self.arguments.handle is not None
+
+    @property
     def is_step(self) -> bool:
         """Whether this block is one attempt of a step. All those attempts share the epoch."""
-        return self.arguments.handle is not None and self.attempt is not None
+        return self.is_resumed and self.attempt is not None
 
     def require_granted(self) -> None:
         """Waits for the scope, and raises if it was not granted."""
@@ -388,14 +392,14 @@ class Lease:
         for session in sessions:
             session.review()
             is_callers = session.caller == caller and session.is_kept_for(self.cluster)
-            is_wanted = not self._has_left and self.arguments.handle is None
+            is_wanted = not self._has_left and not self.is_resumed
             if is_callers and is_wanted and not self._is_other_attempt(session):
                 self._take_over(session)
                 return
         turn = Reply()
         turn.then(functools.partial(self._acquire, caller, is_exit_handler))
         # A resume acquires nothing, so no release can be in its way.
-        closing = [each for each in sessions if each.is_ended and self.arguments.handle is None]
+        closing = [each for each in sessions if each.is_ended and not self.is_resumed]
         when_closed(closing, turn.settle)
         if not turn.done():
             calls().post(turn.settle, int(RELEASE_SECONDS * 1000))

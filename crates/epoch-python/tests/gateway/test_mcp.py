@@ -157,6 +157,32 @@ async def test_a_call_that_is_repeated_after_a_time_out_runs_once(
         assert stage.take_mails() == ["slow"], "after its answer, the same call is a new one"
 
 
+@in_event_loop
+async def test_a_steps_retry_waits_for_its_earlier_attempts_call(
+    client: epochd.Client, stage: Stage
+) -> None:
+    from mcp import MCPError
+
+    mail, job = python_client("mcp", stage.tools("stdio", "--wait", "0s")), new_job()
+    with client.grant(job, ttl="1m") as g:
+        handle = g.detach()
+
+    async def step(attempt: int, **options: Any) -> Any:
+        async with client.resume(handle, task=job, attempt=attempt) as g:
+            tools = epochd.fence_tools(mail, grant=g)
+            return await tools.call_tool("send", {"to": "slow"}, **options)
+
+    async with mail:
+        with pytest.raises(MCPError, match="[Tt]imed out"):
+            await step(1, read_timeout_seconds=1)
+        until(stage.take_mails)
+        retry = asyncio.create_task(step(2))
+        await asyncio.to_thread(until, lambda: stage.refusals(job))
+        (stage.folder / "outbox.txt.go").touch()
+        assert (await retry).meta["epochd/replayed"] and stage.take_mails() == []
+    client.release(handle)
+
+
 @long
 @in_event_loop
 async def test_other_servers_get_no_certificate(client: epochd.Client, stage: Stage) -> None:

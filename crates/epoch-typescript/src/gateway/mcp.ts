@@ -5,9 +5,11 @@
 // them.
 
 import { createHash, randomUUID } from 'node:crypto';
-import { CallInDoubt, CertificateInvalid, type EpochError, fromGateway, GrantLost, UsageError } from '../errors.js';
+import { nowMs, pause } from '../clock.js';
+import { CallInDoubt, CallInFlight, CertificateInvalid, type EpochError } from '../errors.js';
+import { fromGateway, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
-import { credentials, membersOf, refused, repeatBarrier, unreachable } from './call.js';
+import { credentials, membersOf, PAUSE_MS, refused, repeatBarrier, unreachable, WAIT_MS } from './call.js';
 import { guessesOf, type Outcome, ownsReplay, recordOutcome, type Sending } from './guesses.js';
 import { warnOfFailure, warnOfGuess } from './replay-warnings.js';
 import { isReplayedError, reportReplay } from './replays.js';
@@ -57,7 +59,8 @@ export class ToolFence {
     const call = `a call of the tool ${JSON.stringify(message.params?.name)}`;
     let result;
     try {
-      result = await (lease ? this.#sendWithIntent(lease, message, rest) : this.#request(message, ...rest));
+      const send = () => (lease ? this.#sendWithIntent(lease, message, rest) : this.#request(message, ...rest));
+      result = await (lease?.isResumed ? sendAsStep(lease, send) : send());
     } catch (error) {
       if (isReplayedError(error)) warnOfFailure(lease, call);
       throw error;
@@ -157,6 +160,23 @@ export class ToolFence {
       const method = `tools/call ${message.params?.name ?? ''}`;
       return send(lease ? withMeta(message, credentials(lease, method, PROOF_URL)) : message, ...rest);
     };
+  }
+}
+
+/**
+ * Waits for a call that is in flight, and throws a refusal that only a later try can overcome. The step's earlier
+ * attempt may have made this call. If the step returned the refusal, the model would repeat the call in another step,
+ * and so under another intent.
+ */
+async function sendAsStep(lease: Lease, send: () => Promise<unknown>): Promise<unknown> {
+  const deadline = nowMs() + WAIT_MS;
+  for (;;) {
+    const result = await send();
+    const refusal = refusalOf(result);
+    if (!refusal?.retryable) return result;
+    const error = refused(lease, refusal);
+    if (!(error instanceof CallInFlight) || nowMs() >= deadline) throw error;
+    await pause(PAUSE_MS);
   }
 }
 

@@ -338,6 +338,22 @@ test("however an SDK reports an error, the call does not count for the task's re
   }
 });
 
+test("a step's retry waits for its earlier attempt's call, and gets the replay", async (t) => {
+  const at = `${await startGateway(`${server}/mcp`, '--mcp')}/mcp`;
+  const { bind } = await newClient(t, at);
+  const handle = await client.withGrant(job, (g) => g.detach());
+  const stuck = await client.resume(handle, { task: job, attempt: 1 });
+  const call = bind(stuck)('slow');
+  await until(() => outbox.length);
+  const retry = client.withResumed(handle, { task: job, attempt: 2 }, (g) => bind(g)('slow'));
+  await until(async () => /CALL_IN_FLIGHT.* [1-9]/.test(await (await fetch(new URL('/.epoch/metrics', at))).text()));
+  mayAnswer = true;
+  await call;
+  assert.match(JSON.stringify(await retry), /REPLAYED/);
+  assert.deepEqual(outbox, ['slow']);
+  await client.release(handle);
+});
+
 test('a retry that meets the call of a replaced attempt in flight gets its result', async (t) => {
   const { bind, send } = await newClient(t);
   const stuck = await client.grant(job, { ...proof, task: job, attempt: 1 });

@@ -16,10 +16,17 @@ from typing import Any, Callable, NamedTuple, TypeVar
 from mcp import Client, ClientSession, MCPError, types
 from pydantic_core import to_jsonable_python
 
-from .._errors import CallInDoubt, Error, GrantLost, UsageError, from_gateway
+from .._errors import CallInDoubt, CallInFlight, Error, GrantLost, UsageError, from_gateway
 from .._guesses import Guesses, Outcome, Sending
 from .._lease import Lease
-from .call import BARRIER_PAUSE_SECONDS, credentials, raise_unless_retried, refused, try_seconds
+from .call import (
+    BARRIER_PAUSE_SECONDS,
+    BARRIER_WAIT_SECONDS,
+    credentials,
+    raise_unless_retried,
+    refused,
+    try_seconds,
+)
 from .replays import warn_of_failure, warn_of_guess
 from .source import lease_from
 from .tools import ToolSettings, fence_part
@@ -93,7 +100,10 @@ async def call_fenced(
         if lease is None:
             result = await send(meta=meta)
         else:
-            result = await _send_with_intent(settings, lease, tool, arguments, meta or {}, send)
+            once = functools.partial(
+                _send_with_intent, settings, lease, tool, arguments, meta or {}, send
+            )
+            result = await (_send_as_step(lease, once) if lease.is_resumed else once())
     except MCPError as failure:
         if _outcome_of_error(failure) == "replayed":
             warn_of_failure(lease, call, None)
@@ -108,6 +118,24 @@ async def call_fenced(
         if isinstance(error, (GrantLost, CallInDoubt)):
             raise error
     return result
+
+
+async def _send_as_step(lease: Lease, send: Callable[[], Awaitable[Result]]) -> Result:
+    """Waits for a call that is in flight, and raises a refusal that only a later try can overcome.
+
+    The step's earlier attempt may have made this call. If the step returned the refusal, the model
+    would repeat the call in another step, and so under another intent.
+    """
+    deadline = time.monotonic() + BARRIER_WAIT_SECONDS
+    while True:
+        result = await send()
+        refusal = _refusal_of(result)
+        if refusal is None or not refusal.retryable:
+            return result
+        error = refused(lease, refusal)
+        if not isinstance(error, CallInFlight) or time.monotonic() >= deadline:
+            raise error
+        await asyncio.sleep(BARRIER_PAUSE_SECONDS)
 
 
 def _digest_of(tool: str, arguments: object) -> str:
