@@ -40,6 +40,14 @@ pub(crate) async fn resume(
     let Some(attempt) = attempt else {
         return Ok((grant, None));
     };
+    let holding = session_of(&client.client, handle).await?;
+    if holding.task.as_deref() == Some(attempt.task.as_str()) {
+        return Err(ErrorDetail::usage(format!(
+            "{:?} is the task of the step that took the grant, so a retry of this step would end \
+             the grant; give each step a task of its own",
+            attempt.task.as_str()
+        )));
+    }
     let options = OpenOptions::new(grant.session().ttl());
     let open = |holder: Holder| {
         let (options, attempt) = (options.clone(), attempt.clone());
@@ -73,12 +81,7 @@ pub(crate) async fn reissue(
     Reissue(request_id, lock_delay_ms, metadata): Reissue,
 ) -> Result<GrantHandle, ErrorDetail> {
     let (scope, session_id) = (handle.scope().to_string(), handle.session_id().to_string());
-    let listing = v1::GetSessionRequest {
-        session_id: session_id.clone(),
-        ..v1::GetSessionRequest::default()
-    };
-    let listed = client.get_session(listing).await;
-    let grants = listed.map_err(|error| ended_or(handle, error))?.grants;
+    let grants = session_of(client, handle).await?.grants;
     // A reissue would also acquire a free scope, which others may have held since a revoke.
     if !grants.iter().any(|grant| grant.scope == scope) {
         return Err(ErrorDetail::handle_ended(handle, Reason::EpochSuperseded));
@@ -101,6 +104,18 @@ pub(crate) async fn reissue(
         handle.audience().to_vec(),
         handle.signatures(),
     ))
+}
+
+async fn session_of(
+    client: &Client,
+    handle: &GrantHandle,
+) -> Result<v1::SessionState, ErrorDetail> {
+    let request = v1::GetSessionRequest {
+        session_id: handle.session_id().to_string(),
+        ..v1::GetSessionRequest::default()
+    };
+    let found = client.get_session(request).await;
+    found.map_err(|error| ended_or(handle, error))
 }
 
 fn ended_or(handle: &GrantHandle, error: Error) -> ErrorDetail {

@@ -120,6 +120,16 @@ def test_steps_have_their_own_intents_and_a_retry_shares_them(
         g.task_intent()
 
 
+def test_a_step_may_not_have_the_task_that_took_the_grant(
+    client: epochd.Client, scope: str, task: str
+) -> None:
+    handle = detached(client, scope, task=task, attempt=1)
+    refusal = pytest.raises(epochd.UsageError, match="a task of its own")
+    with refusal, client.resume(handle, task=task, attempt=2):
+        pytest.fail("the block has run")
+    assert holder_of(scope) == "tester"
+
+
 def test_a_steps_late_attempt_cannot_write_although_it_shares_the_epoch(
     client: epochd.Client, database: Database, scope: str, task: str
 ) -> None:

@@ -1,7 +1,7 @@
 // Calls about a detached grant that need only its handle, and no block.
 
 import type { Cluster } from './cluster.js';
-import { EpochError, GrantLost } from './errors.js';
+import { EpochError, GrantLost, UsageError } from './errors.js';
 import type { Handle } from './handle.js';
 import { acquireFields, type Granted } from './opening.js';
 import type { GrantRequest } from './settings.js';
@@ -33,6 +33,19 @@ export async function reissueDetached(
   } catch (error) {
     throw goneOr(handle, error);
   }
+}
+
+/** Throws if the grant was taken under `task`, because a higher attempt of that task would end the grant. */
+export async function requireOtherTask(cluster: Cluster, handle: Handle, task: string): Promise<void> {
+  const found = cluster.call<{ task?: string }>({ method: 'GET', path: pathOf(handle) });
+  const { body } = await found.catch((error: unknown) => {
+    throw goneOr(handle, error);
+  });
+  if (body.task !== task) return;
+  throw new UsageError(
+    `${JSON.stringify(task)} is the task of the step that took the grant, so a retry of this step would end the ` +
+      'grant; give each step a task of its own, or take the grant in withAttempt(undefined, ...)',
+  );
 }
 
 /** Whether `error` is the cluster's word that a grant has ended. */

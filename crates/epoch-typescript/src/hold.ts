@@ -8,6 +8,7 @@ import type { Delivery } from './attempts/delivery.js';
 import type { TaskAttempt } from './attempts/task.js';
 import { after } from './clock.js';
 import type { Cluster } from './cluster.js';
+import { requireOtherTask } from './detached.js';
 import { type CallInDoubt, GrantLost, UsageError } from './errors.js';
 import { formatHandle, type Handle } from './handle.js';
 import { addHold, removeHold } from './holds.js';
@@ -115,6 +116,7 @@ export class Hold implements Lease {
     if (!this.#handle) return this.#session.acquire();
     await this.#session.resume(this.#handle);
     const { cluster, request, ttlMs } = this.#session;
+    if (request.attempt) await requireOtherTask(cluster, this.#handle, request.attempt.task);
     if (this.#delivery && !this.loss()) {
       this.#stepSession = new Session(cluster, { ...request, ttlMs }, () => this.#loseStep());
       await this.#stepSession.openEmpty();

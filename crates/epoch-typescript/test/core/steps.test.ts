@@ -175,3 +175,9 @@ test('certify() gives a fresh certificate, and answers only a challenge', async 
   await g.release();
   await assert.rejects(g.certify(), { name: 'GrantLost' });
 });
+
+test('a step may not have the task that took the grant', async () => {
+  const { scope, handle } = await detached({ task: 'one task', attempt: 1 });
+  await assert.rejects(client.resume(handle, { task: 'one task', attempt: 2 }), /UsageError.*a task of its own/);
+  assert.equal((await stateOf(scope)).held, true);
+});
