@@ -157,6 +157,8 @@ class Misuse:
         if how == "nested":
             async with workflow_grant("misuse"), workflow_grant("misuse"):
                 pass
+        elif how == "connect with TLS":
+            epochd.connect(ca=__file__)
         elif how == "async with":
             async with client.grant("misuse"):
                 pass

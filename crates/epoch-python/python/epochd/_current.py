@@ -28,7 +28,8 @@ def current_grant(scope: str | None = None) -> Grant:
     wanted = "grant" if scope is None else f"grant of {scope!r}"
     raise UsageError(
         f"no {wanted} is held here; call this inside `with client.grant(...)` or a @fenced "
-        "function, and start threads with contextvars.copy_context().run"
+        "function, and start threads with contextvars.copy_context().run. An activity must be "
+        "started inside workflow_grant(), on a worker with EpochdPlugin"
     )
 
 

@@ -10,6 +10,7 @@ from typing import Union
 
 from . import _native
 from ._errors import UsageError, translated
+from ._threads import refuse_workflow_code
 
 #: Seconds, a timedelta, or text such as "30s".
 Duration = Union[float, timedelta, str]
@@ -161,6 +162,10 @@ def pem_file(name: str, given: Path | None) -> PemFile | None:
             f"cannot read {shown}: {error.strerror}; "
             f"give the path of a PEM file as {name}= or in EPOCHCTL_{name.upper()}"
         ) from None
+    except Exception:
+        # Temporal's sandbox forbids `open` in workflow code.
+        refuse_workflow_code()
+        raise
 
 
 def identity(cert: Path | None, key: Path | None) -> tuple[PemFile, PemFile] | None:

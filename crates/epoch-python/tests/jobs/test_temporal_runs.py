@@ -375,7 +375,11 @@ async def test_a_task_that_outlives_its_block_can_take_the_scope_again() -> None
 
 
 @pytest.mark.parametrize(
-    "how", ["async with", *(pytest.param(how, marks=slow) for how in ("with", "nested"))]
+    "how",
+    [
+        "async with",
+        *(pytest.param(how, marks=slow) for how in ("with", "nested", "connect with TLS")),
+    ],
 )
 @pytest.mark.parametrize("has_plugin", [True, pytest.param(False, marks=slow)])
 @in_event_loop
