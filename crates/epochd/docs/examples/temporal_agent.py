@@ -15,7 +15,7 @@ from temporalio.worker import Worker
 
 with workflow.unsafe.imports_passed_through():
     import mcp
-    from epochd import current_grant, fence_tools
+    from epochd import Gateway, current_grant, fence_tools
     from epochd.temporal import EpochdPlugin, workflow_grant
     from openai import AsyncOpenAI
 
@@ -42,40 +42,37 @@ class Agent:
                 )
 
 
-class Steps:
-    def __init__(self, mail: mcp.Client) -> None:
-        self.mail = mail
-        self.model: Any = AsyncOpenAI().chat.completions
+@activity.defn
+async def think(chat: list[Json]) -> Any:
+    async with mcp.Client(os.environ["MAIL_URL"]) as mail:
+        offered = (await mail.list_tools()).tools
+    tools = [
+        {"type": "function", "function": {"name": tool.name, "parameters": tool.input_schema}}
+        for tool in offered
+    ]
+    async with AsyncOpenAI() as openai:
+        model: Any = openai.chat.completions
+        answer = await model.create(model=os.environ["MODEL"], messages=chat, tools=tools)
+    return answer.choices[0].message.to_dict()
 
-    @activity.defn
-    async def think(self, chat: list[Json]) -> Any:
-        tools = [
-            {"type": "function", "function": {"name": tool.name, "parameters": tool.input_schema}}
-            for tool in (await self.mail.list_tools()).tools
-        ]
-        answer = await self.model.create(model=os.environ["MODEL"], messages=chat, tools=tools)
-        return answer.choices[0].message.to_dict()
 
-    @activity.defn
-    async def call_tool(self, call: Json) -> Json:
-        tools = fence_tools(self.mail, grant=current_grant())
-        name, arguments = call["function"]["name"], json.loads(call["function"]["arguments"])
-        result = await tools.call_tool(name, arguments)
-        return {"role": "tool", "tool_call_id": call["id"], "content": result.model_dump_json()}
+@activity.defn
+async def call_tool(call: Json) -> Json:
+    name, arguments = call["function"]["name"], json.loads(call["function"]["arguments"])
+    async with mcp.Client(os.environ["MAIL_URL"]) as mail:
+        result = await fence_tools(mail, grant=current_grant()).call_tool(name, arguments)
+    return {"role": "tool", "tool_call_id": call["id"], "content": result.model_dump_json()}
 
 
 async def main() -> None:
-    temporal = await Client.connect(os.environ["TEMPORAL_ADDRESS"])
-    async with mcp.Client(os.environ["MAIL_URL"]) as mail:
-        steps = Steps(mail)
-        worker = Worker(
-            temporal,
-            task_queue="agents",
-            workflows=[Agent],
-            activities=[steps.think, steps.call_tool],
-            plugins=[EpochdPlugin(barriers=[mail])],
-        )
-        await worker.run()
+    worker = Worker(
+        await Client.connect(os.environ["TEMPORAL_ADDRESS"]),
+        task_queue="agents",
+        workflows=[Agent],
+        activities=[think, call_tool],
+        plugins=[EpochdPlugin(barriers=[Gateway(os.environ["MAIL_URL"])])],
+    )
+    await worker.run()
 
 
 if __name__ == "__main__":
