@@ -27,7 +27,8 @@ export interface FenceToolsOptions extends FenceOptions {
  * are unchanged. Without `grant`, the client itself is changed and returned, and its calls carry the grant of
  * the async context. Once the client is connected, either result can be listed in `barriers`.
  *
- * A tool call throws `GrantLost` or `CallInDoubt`. Other refusals reach the model as the tool's error.
+ * A tool call throws `GrantLost` or `CallInDoubt`. Under a resumed grant, it also throws `CallInFlight` or
+ * `NotForwarded`. Other refusals reach the model as the tool's error.
  */
 export function fenceTools<C extends McpClient>(client: C, options: FenceToolsOptions = {}): C & BarrierTarget {
   checkOptions('fenceTools', options, ['grant', 'scopePrefix', 'barrierWait']);

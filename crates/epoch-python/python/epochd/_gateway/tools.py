@@ -53,7 +53,8 @@ def fence_tools(
     LangChain, or a client of `mcp` or `fastmcp`. The view shares the connection of `server`, and
     does not affect the calls of `server` or of other views. After the grant's block has ended, the
     gateway refuses the view's calls of fenced tools. `Superseded` and `CallInDoubt` end the agent's
-    run. All other refusals go to the model as tool results.
+    run. Under a resumed grant, a call also raises `CallInFlight` or `NotForwarded`. All other
+    refusals go to the model as tool results.
 
     Without `grant`, this changes and returns `server` itself. Each call then carries the context's
     innermost grant whose scope begins with `scope_prefix`. If the call is sent from a shared queue
