@@ -29,7 +29,7 @@ export function interceptors(): WorkflowInterceptors {
     inbound: [
       {
         execute: (input, next) => runWorkflow(() => next(input)),
-        handleSignal: (input, next) => outsideBlocks(() => next(input)).catch(failFromSignal),
+        handleSignal: (input, next) => outsideBlocks(() => next(input)).catch(endFromSignal),
         handleUpdate: (input, next) => outsideBlocks(() => next(input)),
       },
     ],
@@ -63,11 +63,10 @@ async function runWorkflow(workflow: () => Promise<unknown>): Promise<unknown> {
   }
 }
 
-/** A signal handler's failure fails the workflow, while the workflow's function is still in its blocks. */
-async function failFromSignal(error: unknown): Promise<never> {
-  const failure = asFailure(error);
-  if (failure instanceof TemporalFailure && hasOpenBlocks()) await releaseOpenBlocks();
-  throw failure;
+/** A signal handler's failure or `continueAsNew` ends the run, while the workflow's function is still in its blocks. */
+async function endFromSignal(error: unknown): Promise<never> {
+  if (endsRun(error) && hasOpenBlocks()) await releaseOpenBlocks();
+  throw asFailure(error);
 }
 
 /** Temporal calls a handler from within `setHandler` if its message came first. It must not inherit that block. */

@@ -6,6 +6,7 @@ import {
   condition,
   continueAsNew,
   defineSignal,
+  makeContinueAsNewFunc,
   scheduleActivity,
   scheduleLocalActivity,
   setHandler,
@@ -46,6 +47,7 @@ function signalled(): Promise<void> {
   let isSignalled = false;
   setHandler(defineSignal('go'), () => void (isSignalled = true));
   setHandler(defineSignal('fail'), () => Promise.reject(ApplicationFailure.retryable('the handler has failed')));
+  setHandler(defineSignal('renew'), () => makeContinueAsNewFunc({ workflowType: 'outside' })({ steps: [] }));
   return condition(() => isSignalled);
 }
 

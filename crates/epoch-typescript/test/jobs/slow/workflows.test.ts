@@ -128,6 +128,15 @@ test('the scope is released', async (all) => {
     assert.equal(await isHeld(scope), false);
   });
 
+  await all.test("before a signal handler's continueAsNew", async (t) => {
+    const { scope, serve, run } = story(t);
+    await serve({});
+    const first = await run(['await signal']);
+    await first.signal('renew');
+    await first.result();
+    assert.equal(await isHeld(scope), false);
+  });
+
   await all.test('before continueAsNew', async (t) => {
     const { scope, serve, run } = story(t);
     await serve({});
