@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Callable
+from unittest import mock
 
 from psycopg_pool import AsyncConnectionPool
 from run_workflows import Misuse, Script, Scripted, Tangled
@@ -20,7 +21,7 @@ from temporalio.api.enums.v1 import EventType
 from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client, WorkflowHandle
 from temporalio.converter import DataConverter
-from temporalio.worker import Worker
+from temporalio.worker import Interceptor, Worker
 
 import epochd
 from epochd.temporal import EpochdPlugin
@@ -79,6 +80,22 @@ def in_child(name: str) -> int:
         with epochd.connect() as client:
             client.release(grant.detach())
     return grant.epoch
+
+
+class Late(Interceptor):
+    """Hands one type of activity to the plugin only after `gate` is set, like a paused worker."""
+
+    def __init__(self, activity_type: str) -> None:
+        self._activity_type = activity_type
+        self.gate = asyncio.Event()
+
+    def intercept_activity(self, next: Any) -> Any:
+        async def execute_activity(input: Any) -> Any:
+            if activity.info().activity_type == self._activity_type:
+                await self.gate.wait()
+            return await next.execute_activity(input)
+
+        return mock.Mock(init=next.init, execute_activity=execute_activity)
 
 
 class RunStage:

@@ -115,6 +115,10 @@ class Tangled:
         self._task = asyncio.create_task(self.block())
         await self.outside()
 
+    async def returns_as_a_block_begins(self) -> None:
+        self._task = asyncio.create_task(self.block())
+        await asyncio.sleep(0)
+
     async def fails_beside_a_block(self) -> None:
         await self.returns_beside_a_block()
         raise ApplicationError("the run has failed")

@@ -11,9 +11,9 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from run_stage import RunStage, Step, run_stage
+from run_stage import Late, RunStage, Step, run_stage
 from support import in_event_loop
-from temporalio import activity, worker
+from temporalio import activity
 from temporalio.client import WorkflowFailureError
 
 import epochd
@@ -90,24 +90,10 @@ async def test_a_stuck_local_activity_stops_renewing_its_workflows_grant() -> No
             await stage.write(step, "late")
 
 
-class Late(worker.Interceptor):
-    """Hands each activity to the plugin only after `gate` is set, as a paused worker would."""
-
-    def __init__(self) -> None:
-        self.gate = asyncio.Event()
-
-    def intercept_activity(self, next: Any) -> Any:
-        async def execute_activity(input: Any) -> Any:
-            await self.gate.wait()
-            return await next.execute_activity(input)
-
-        return mock.Mock(init=next.init, execute_activity=execute_activity)
-
-
 @slow
 @in_event_loop
 async def test_an_attempt_that_reaches_the_worker_after_its_time_out_gets_no_grant() -> None:
-    late = Late()
+    late = Late("step")
     async with run_stage(interceptors=[late]) as stage:
         run = await stage.start(stage.script("a", options=None, attempts=1, seconds=2))
         with pytest.raises(WorkflowFailureError):

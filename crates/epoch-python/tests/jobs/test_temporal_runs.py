@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from job_site import Site
-from run_stage import Run, RunStage, Step, in_child, run_stage
+from run_stage import Late, Run, RunStage, Step, in_child, run_stage
 from run_workflows import Misuse, Scripted, Tangled
 from support import in_event_loop
 from temporalio.api.common.v1 import Payload
@@ -205,6 +205,18 @@ async def test_the_end_of_a_run_releases_its_open_blocks(
         described: Any = await run.describe()
         assert (described.status.name, (await stage.state())["held"]) == (status, False)
         await require_replays(run)
+
+
+@slow
+@in_event_loop
+async def test_a_run_that_ends_as_its_block_begins_releases_the_scope() -> None:
+    late = Late("epochd.release")
+    async with run_stage(interceptors=[late]) as stage:
+        run = await stage.start_tangled("returns_as_a_block_begins")
+        await stage.step("inside")
+        late.gate.set()
+        await run.result()
+        assert not (await stage.state())["held"]
 
 
 @slow

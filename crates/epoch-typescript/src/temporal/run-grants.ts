@@ -86,10 +86,11 @@ export class RunGrants {
       await this.client.release(handle);
       return;
     }
-    // A higher attempt ends whatever the acquire has left: a grant, or a place in the queue.
-    const attempt = (await begin()).runAttempt(checkScope(scope));
+    // A higher attempt ends whatever the acquire has left: a grant, or a place in the queue. If one workflow task
+    // scheduled both activities, their numbers can be equal, so add 1.
+    const { task, attempt } = (await begin()).runAttempt(checkScope(scope));
     try {
-      await this.client.withGrant(scope, attempt, () => undefined);
+      await this.client.withGrant(scope, { task, attempt: attempt + 1 }, () => undefined);
     } catch (error) {
       if (!(error instanceof ScopeHeld) && !(error instanceof AttemptReplaced)) throw error;
     }

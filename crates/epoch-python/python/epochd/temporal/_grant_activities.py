@@ -82,10 +82,11 @@ class GrantActivities:
             await client.arelease(request["handle"])
             return
         # The workflow has no handle, but its acquire may be waiting, or may just have succeeded. A
-        # higher attempt ends either.
+        # higher attempt ends either. If one workflow task scheduled both, their numbers can be
+        # equal, so add 1.
         task, attempt = attempt_of_run(activity.info(), scope)
         with contextlib.suppress(ScopeHeld, AttemptReplaced):
-            async with client.grant(scope, task=task, attempt=attempt):
+            async with client.grant(scope, task=task, attempt=attempt + 1):
                 pass
 
     async def _wait_and_report(self, request: GrantRequest) -> None:

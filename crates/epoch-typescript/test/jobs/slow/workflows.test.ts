@@ -181,6 +181,22 @@ test('the scope is released', async (all) => {
     assert.deepEqual([await isHeld(scope), await isHeld(other)], [false, false]);
   });
 
+  await all.test('if the run ends in the workflow task in which the block began', async (t) => {
+    const { scope, serve, start } = story(t);
+    const afterAcquire = ({ info }: Context): ActivityFence => ({
+      inbound: {
+        async execute(input, next) {
+          if (info.activityType === 'epochd.release') await until(() => isHeld(scope));
+          return next(input);
+        },
+      },
+    });
+    await serve({}, { interceptors: { activity: [afterAcquire] } });
+    const plans = [{ scope, steps: ['await signal'] }, { scope: '' }];
+    assert.match(await failureOf(await start('blocksSideBySide', plans)), /^UsageError/);
+    assert.equal(await isHeld(scope), false);
+  });
+
   await all.test('by a retry, if the worker that had the release is lost', async (t) => {
     const { scope, serve, run } = story(t);
     const lose = ({ info }: Context): ActivityFence => {
