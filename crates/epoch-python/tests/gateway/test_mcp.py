@@ -183,6 +183,37 @@ async def test_a_steps_retry_waits_for_its_earlier_attempts_call(
     client.release(handle)
 
 
+@in_event_loop
+async def test_a_call_that_stays_in_flight_ends_a_steps_openai_agent(
+    client: epochd.Client, stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from agents import Agent, AgentsException, RunConfig, Runner
+    from agents.mcp import MCPServerStreamableHttp
+    from agents.testing import ScriptedModel, assistant_message, function_call
+
+    monkeypatch.setattr("epochd._gateway.mcp.BARRIER_WAIT_SECONDS", 0)
+    (url,), job, mail = stage.tools("http", "--wait", "0s"), new_job(), {"to": "slow"}
+    model = ScriptedModel([[function_call("send", mail, call_id="1")], [assistant_message("done")]])
+    server = MCPServerStreamableHttp({"url": url}, client_session_timeout_seconds=PATIENCE)
+    with client.grant(job, ttl="1m") as g:
+        handle = g.detach()
+    async with python_client("mcp", [url]) as earlier, server:
+        with client.resume(handle, task=job, attempt=1) as g:
+            call = asyncio.create_task(epochd.fence_tools(earlier, grant=g).call_tool("send", mail))
+            await asyncio.to_thread(until, stage.take_mails)
+        try:
+            with client.resume(handle, task=job, attempt=2) as g:
+                agent = Agent(
+                    "mailer", model=model, mcp_servers=[epochd.fence_tools(server, grant=g)]
+                )
+                with pytest.raises(AgentsException, match="CALL_IN_FLIGHT"):
+                    await Runner.run(agent, "Mail.", run_config=RunConfig(tracing_disabled=True))
+        finally:
+            (stage.folder / "outbox.txt.go").touch()
+            await call
+    client.release(handle)
+
+
 @long
 @in_event_loop
 async def test_other_servers_get_no_certificate(client: epochd.Client, stage: Stage) -> None:

@@ -27,12 +27,16 @@ def as_superseded(loss: GrantLost, **detail: object) -> GrantLost:
     return kind(loss.args[0], {**loss.detail, **detail})
 
 
-def ending_in(error: BaseException) -> Error | None:
-    """Finds a gateway's `GrantLost` or `CallInDoubt` in `error`, its causes and its groups."""
+def ending_in(error: BaseException, *also: type[Error]) -> Error | None:
+    """Finds a gateway's `GrantLost` or `CallInDoubt` in `error`, its causes and its groups.
+
+    `also` names further kinds of a gateway's errors to look for.
+    """
+    kinds: tuple[type[Error], ...] = (GrantLost, CallInDoubt, *also)
     pending, seen = [error], set()
     while pending:
         found = pending.pop()
-        if isinstance(found, (GrantLost, CallInDoubt)) and "gateway" in found.detail:
+        if isinstance(found, kinds) and "gateway" in found.detail:
             return found
         seen.add(id(found))
         members = getattr(found, "exceptions", None)

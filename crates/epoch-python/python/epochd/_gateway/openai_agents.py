@@ -15,6 +15,7 @@ from agents.mcp import MCPServer
 from agents.tool import ToolErrorFunction
 from mcp.types import CallToolResult, TextContent
 
+from .._errors import CallInFlight, NotForwarded
 from .._lease import Lease
 from .._supported import require_parts
 from .ending import ending_in
@@ -53,7 +54,8 @@ class FencedServer(MCPServer):
             return None
 
         def describe_or_end(context: RunContextWrapper[Any], error: Exception) -> Any:
-            if ending_in(error) is not None:
+            # Only a step's call raises these two refusals, and the step's retry must repeat it.
+            if ending_in(error, CallInFlight, NotForwarded) is not None:
                 raise error
             return describe(context, error)
 
