@@ -1,6 +1,6 @@
 // Chooses the error that a grant's block throws.
 
-import { CallInDoubt, GrantLost } from './errors.js';
+import { CallInDoubt, type EpochError, GrantLost } from './errors.js';
 import type { Lease } from './lease.js';
 import { causeOf, isDisconnect } from './postgres/index.js';
 
@@ -16,7 +16,7 @@ export async function endingOf(lease: Lease, error: unknown): Promise<unknown> {
   }
   // Some SDKs drop an error's cause. A caller that does not see `CallInDoubt` would repeat the call.
   const doubt = lease.callInDoubt;
-  if (doubt) return new CallInDoubt(doubt.message, doubt.detail, { cause: error });
+  if (doubt) return new (doubt.constructor as typeof EpochError)(doubt.message, doubt.detail, { cause: error });
   if (isDisconnect(error)) {
     // A successor may have ended the connection before this worker learned of its loss, so check with the cluster.
     if (!lease.loss()) await lease.certify().catch(() => undefined);

@@ -5,7 +5,7 @@ import { taskIntent } from './attempts/task.js';
 import { bytes } from './bytes.js';
 import { register, runUnder } from './current.js';
 import { endingOf } from './ending.js';
-import { CallInDoubt, GrantLost, UsageError } from './errors.js';
+import { GrantLost, UsageError } from './errors.js';
 import type { Hold } from './hold.js';
 import * as postgres from './postgres/index.js';
 import type { Admission, Database, Transaction, TransactionOf, TransactionOptions } from './postgres/index.js';
@@ -250,7 +250,7 @@ export class Grant {
   }
 
   #throw(error: unknown): never {
-    this.#hold.hasThrown ||= error instanceof (this.#hold.callInDoubt ? CallInDoubt : GrantLost);
+    this.#hold.hasThrown ||= error instanceof (this.#hold.callInDoubt?.constructor ?? GrantLost);
     throw error;
   }
 }

@@ -9,7 +9,7 @@ import type { TaskAttempt } from './attempts/task.js';
 import { after } from './clock.js';
 import type { Cluster } from './cluster.js';
 import { requireOtherTask } from './detached.js';
-import { type CallInDoubt, GrantLost, UsageError } from './errors.js';
+import { type EpochError, GrantLost, UsageError } from './errors.js';
 import { formatHandle, type Handle } from './handle.js';
 import { addHold, removeHold } from './holds.js';
 import type { Lease } from './lease.js';
@@ -30,7 +30,7 @@ export class Hold implements Lease {
   readonly scope: string;
   readonly guardSchema: string;
   readonly signal: AbortSignal;
-  callInDoubt: CallInDoubt | undefined;
+  callInDoubt: EpochError | undefined;
   isUnaware = false;
   isDetached = false;
   readonly dismissal: AbortSignal | undefined;

@@ -1,7 +1,7 @@
 // The internal view of a grant, which the database drivers and the gateway helpers use.
 
 import type { TaskAttempt } from './attempts/task.js';
-import type { CallInDoubt, GrantLost } from './errors.js';
+import type { EpochError, GrantLost } from './errors.js';
 
 /** There is one `Lease` for each grant. It may come from another copy of the package. */
 export interface Lease {
@@ -21,10 +21,10 @@ export interface Lease {
   /** A signal that aborts as soon as `loss()` returns an error. */
   readonly signal: AbortSignal;
   /**
-   * Set when a gateway call has an unknown outcome. It stops this block's further writes, and is thrown when the
-   * block ends.
+   * Set when a gateway call has an unknown outcome, as has a step's call that only its retry can settle. It stops
+   * this block's further writes, and is thrown when the block ends.
    */
-  callInDoubt: CallInDoubt | undefined;
+  callInDoubt: EpochError | undefined;
   /** Set by tests that simulate a late writer. Only a guard's refusal or the block's end then counts as a loss. */
   isUnaware: boolean;
   /** Set if the grant has outlived its attempt. Even an admitted transaction must not commit after that. */

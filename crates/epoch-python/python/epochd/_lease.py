@@ -21,7 +21,6 @@ from ._cluster import Cluster
 from ._commits import Commits
 from ._errors import (
     AttemptReplaced,
-    CallInDoubt,
     Error,
     GrantLost,
     ScopeHeld,
@@ -69,9 +68,9 @@ class Lease:
         #: If this block resumed a grant that was kept for open transactions, this holds the
         #: transactions that earlier blocks had admitted.
         self.earlier = Transactions()
-        #: The error of a gateway call whose outcome is unknown. Once it is set, the gateway refuses
-        #: this block's writes.
-        self.call_in_doubt: CallInDoubt | None = None
+        #: The error of a gateway call whose outcome is unknown, as is that of a step's call which
+        #: only its retry can settle. Once it is set, the gateway refuses this block's writes.
+        self.call_in_doubt: Error | None = None
         self.guesses = attempt.guesses("tool", arguments.scope) if attempt else Guesses(None)
         #: HTTP requests get a generated intent id only if the grant has a task.
         self.request_guesses = attempt.guesses("post", arguments.scope) if attempt else None

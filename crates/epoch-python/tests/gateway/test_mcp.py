@@ -202,7 +202,9 @@ async def test_a_call_that_stays_in_flight_ends_a_steps_openai_agent(
             call = asyncio.create_task(epochd.fence_tools(earlier, grant=g).call_tool("send", mail))
             await asyncio.to_thread(until, stage.take_mails)
         try:
-            with client.resume(handle, task=job, attempt=2) as g:
+            # The block raises the refusal again, although its code has caught the SDK's error.
+            retry = client.resume(handle, task=job, attempt=2)
+            with pytest.raises(epochd.CallInFlight), retry as g:
                 agent = Agent(
                     "mailer", model=model, mcp_servers=[epochd.fence_tools(server, grant=g)]
                 )

@@ -54,7 +54,7 @@ export function refused(lease: Lease | undefined, refusal: EpochError): EpochErr
       'the call has no grant: inside client.withGrant(), use gateway.bind(grant) or fenceTools(client, { grant })';
     return new CertificateInvalid(`${refusal.message}; ${hint}`, refusal.detail);
   }
-  if (refusal instanceof CallInDoubt) return (lease.callInDoubt ??= refusal);
+  if (refusal instanceof CallInDoubt && !(lease.callInDoubt instanceof CallInDoubt)) lease.callInDoubt = refusal;
   if (refusal instanceof GrantLost) {
     lease.lose(refusal);
     return refusal;

@@ -175,7 +175,12 @@ async function sendAsStep(lease: Lease, send: () => Promise<unknown>): Promise<u
     const refusal = refusalOf(result);
     if (!refusal?.retryable) return result;
     const error = refused(lease, refusal);
-    if (!(error instanceof CallInFlight) || nowMs() >= deadline) throw error;
+    if (error !== refusal) throw error;
+    if (!(error instanceof CallInFlight) || nowMs() >= deadline) {
+      // A framework may catch this error and pass it to the model. The step must fail anyway.
+      lease.callInDoubt = error;
+      throw error;
+    }
     await pause(PAUSE_MS);
   }
 }

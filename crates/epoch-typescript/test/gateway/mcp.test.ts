@@ -9,13 +9,14 @@ import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/cli
 import { StdioClientTransport } from '@modelcontextprotocol/client/stdio';
 import { Client as OldClient } from '@modelcontextprotocol/sdk/client/index.js';
 import { StreamableHTTPClientTransport as OldTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
-import { CallInDoubt, type Grant, GrantLost, Superseded, UsageError } from 'epochd';
+import { CallInDoubt, type Grant, GrantLost, NotForwarded, Superseded, UsageError } from 'epochd';
 import { fenceTools } from 'epochd/gateway';
 import { z } from 'zod';
 import { setting, until } from '../support/cluster.js';
 import { warningsWith } from '../support/warnings.js';
 import { callTool } from './examples.js';
 import { runQueued } from './queue.js';
+import type { Handler } from './servers.js';
 import { client, cluster, folder, gatewayFlags, newJob, serve, startGateway } from './stage.js';
 
 const INFO = { name: 'test', version: '1' };
@@ -54,7 +55,7 @@ async function resultOf({ method, params = {} }: Call): Promise<object> {
   return params.task ? { task: { ...task, status: 'working' } } : { content: SENT, structuredContent: { to } };
 }
 
-const server = await serve(async (request, body, response) => {
+const answerCall: Handler = async (request, body, response) => {
   const call = JSON.parse(body || '{}') as Call;
   if (call.id === undefined) return void response.writeHead(body ? 202 : 405).end();
   const rejection = call.method === 'tools/call' ? rejections.shift() : undefined;
@@ -69,7 +70,8 @@ const server = await serve(async (request, body, response) => {
   const answer = to === 'error' ? { error: { code: -32603, message: 'it failed' } } : { result };
   response.writeHead(to === 'crash' ? 500 : 200, { 'content-type': 'application/json' });
   response.end(JSON.stringify({ jsonrpc: '2.0', id: call.id, ...answer }));
-});
+};
+const server = await serve(answerCall);
 const url = `${await startGateway(`${server}/mcp`, '--mcp', '--proof')}/mcp`;
 const proof = { proof: true };
 
@@ -353,6 +355,31 @@ test("a step's retry waits for its earlier attempt's call, and gets the replay",
   assert.deepEqual(outbox, ['slow']);
   await client.release(handle);
 });
+
+const FRAMEWORKS = {
+  'passed that error to the model': () => 'the tool has failed',
+  'thrown an error of its own': () => Promise.reject(new Error('the tool has failed')),
+};
+
+for (const [handling, caught] of Object.entries(FRAMEWORKS)) {
+  test(`a step fails with its call's refusal, even if a framework has ${handling}`, async (t) => {
+    const outage = new AbortController();
+    // The gateway must keep no connection, or it could not tell whether a call has arrived.
+    const answerOnce: Handler = (request, body, to) => answerCall(request, body, to.setHeader('connection', 'close'));
+    const upstream = await serve(answerOnce, outage.signal);
+    const { bind } = await vercelClient(t, `${await startGateway(`${upstream}/mcp`, '--mcp')}/mcp`);
+    const handle = await client.withGrant(job, (g) => g.detach());
+    const step = client.withResumed(handle, async (g) => {
+      const send = bind(g);
+      await send('ada');
+      outage.abort();
+      return send('bob').catch(caught);
+    });
+    await assert.rejects(step, NotForwarded);
+    assert.deepEqual(outbox, ['ada']);
+    await client.release(handle);
+  });
+}
 
 test('a retry that meets the call of a replaced attempt in flight gets its result', async (t) => {
   const { bind, send } = await newClient(t);

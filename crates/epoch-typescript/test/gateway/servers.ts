@@ -13,11 +13,12 @@ after(async () => {
   for (const stop of stops) await stop();
 });
 
-type Handler = (request: IncomingMessage, body: string, response: ServerResponse) => Promise<void>;
+export type Handler = (request: IncomingMessage, body: string, response: ServerResponse) => Promise<void>;
 
-export async function serve(handle: Handler): Promise<string> {
+/** The server stops listening when `signal` aborts. */
+export async function serve(handle: Handler, signal?: AbortSignal): Promise<string> {
   const server = createServer((request, response) => void text(request).then((it) => handle(request, it, response)));
-  await once(server.listen(0, '127.0.0.1').unref(), 'listening');
+  await once(server.listen({ port: 0, host: '127.0.0.1', signal }).unref(), 'listening');
   server.on('connection', (socket) => socket.unref());
   stops.push(() => server.close().closeAllConnections());
   return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;

@@ -133,7 +133,11 @@ async def _send_as_step(lease: Lease, send: Callable[[], Awaitable[Result]]) -> 
         if refusal is None or not refusal.retryable:
             return result
         error = refused(lease, refusal)
+        if error is not refusal:
+            raise error
         if not isinstance(error, CallInFlight) or time.monotonic() >= deadline:
+            # A framework may catch this error and pass it to the model. The step must fail anyway.
+            lease.call_in_doubt = error
             raise error
         await asyncio.sleep(BARRIER_PAUSE_SECONDS)
 
