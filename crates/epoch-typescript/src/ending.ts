@@ -1,6 +1,6 @@
 // Chooses the error that a grant's block throws.
 
-import { CallInDoubt, type EpochError, GrantLost } from './errors.js';
+import { CallInDoubt, type EpochError, fromGateway, GrantLost } from './errors.js';
 import type { Lease } from './lease.js';
 import { causeOf, isDisconnect } from './postgres/index.js';
 
@@ -26,6 +26,19 @@ export async function endingOf(lease: Lease, error: unknown): Promise<unknown> {
   const loss = lease.realLoss();
   if (!loss) return error;
   return new (loss.constructor as typeof GrantLost)(loss.message, loss.detail, { cause: error });
+}
+
+/**
+ * Fails a step that has left a tool call without an answer. The step's retry repeats the call under the same intent.
+ * If the step succeeded, the model would repeat the call in another step, as a new action.
+ */
+export function requireAnswers(lease: Lease): void {
+  const [tool] = lease.unanswered?.values() ?? [];
+  if (tool === undefined || !lease.isResumed || !lease.attempt) return;
+  const message =
+    `the step's call of the tool ${JSON.stringify(tool)} got no answer, and may still run; ` +
+    "retry the step to get the result, and raise the call's time-out if this recurs";
+  throw fromGateway('mcp', 'CALL_IN_FLIGHT', message);
 }
 
 function isAbout(lease: Lease, ending: GrantLost | CallInDoubt): boolean {

@@ -4,7 +4,7 @@ import { runBlock } from './attempts/ambient.js';
 import { taskIntent } from './attempts/task.js';
 import { bytes } from './bytes.js';
 import { register, runUnder } from './current.js';
-import { endingOf } from './ending.js';
+import { endingOf, requireAnswers } from './ending.js';
 import { GrantLost, UsageError } from './errors.js';
 import type { Hold } from './hold.js';
 import * as postgres from './postgres/index.js';
@@ -56,7 +56,9 @@ export class Grant {
     const grant = new Grant(hold);
     hold.keepProcessRunning();
     try {
-      return await grant.run(work);
+      const result = await grant.run(work);
+      requireAnswers(hold);
+      return result;
     } finally {
       await grant.#end();
     }
@@ -227,7 +229,8 @@ export class Grant {
     return async () => {
       await this.#end();
       const ending = this.#ending();
-      if (ending && !this.#hold.hasThrown) this.#throw(await this.#hold.explain(ending));
+      if (!ending) requireAnswers(this.#hold);
+      else if (!this.#hold.hasThrown) this.#throw(await this.#hold.explain(ending));
     };
   }
 

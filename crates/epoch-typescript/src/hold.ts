@@ -31,6 +31,7 @@ export class Hold implements Lease {
   readonly guardSchema: string;
   readonly signal: AbortSignal;
   callInDoubt: EpochError | undefined;
+  readonly unanswered = new Map<unknown, string>();
   isUnaware = false;
   isDetached = false;
   readonly dismissal: AbortSignal | undefined;

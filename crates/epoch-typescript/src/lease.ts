@@ -25,6 +25,11 @@ export interface Lease {
    * this block's further writes, and is thrown when the block ends.
    */
   callInDoubt: EpochError | undefined;
+  /**
+   * The names of the tools whose calls have no answer yet, keyed by intent id. A lease from an older copy of the
+   * package lacks the field.
+   */
+  readonly unanswered?: Map<unknown, string>;
   /** Set by tests that simulate a late writer. Only a guard's refusal or the block's end then counts as a loss. */
   isUnaware: boolean;
   /** Set if the grant has outlived its attempt. Even an admitted transaction must not commit after that. */

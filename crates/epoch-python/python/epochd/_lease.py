@@ -71,6 +71,8 @@ class Lease:
         #: The error of a gateway call whose outcome is unknown, as is that of a step's call which
         #: only its retry can settle. Once it is set, the gateway refuses this block's writes.
         self.call_in_doubt: Error | None = None
+        #: The names of the tools whose calls have no answer yet, keyed by intent id.
+        self.unanswered: dict[str, str] = {}
         self.guesses = attempt.guesses("tool", arguments.scope) if attempt else Guesses(None)
         #: HTTP requests get a generated intent id only if the grant has a task.
         self.request_guesses = attempt.guesses("post", arguments.scope) if attempt else None

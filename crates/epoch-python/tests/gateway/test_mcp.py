@@ -184,6 +184,41 @@ async def test_a_steps_retry_waits_for_its_earlier_attempts_call(
 
 
 @in_event_loop
+async def test_a_step_that_catches_its_calls_time_out_fails_unless_it_gets_the_answer(
+    client: epochd.Client, stage: Stage
+) -> None:
+    from mcp import MCPError
+
+    mail, job = python_client("mcp", stage.tools("stdio")), new_job()
+    with client.grant(job, ttl="1m") as g:
+        handle = g.detach()
+
+    async def time_out(g: epochd.Grant) -> None:
+        go = stage.folder / "outbox.txt.go"
+        go.unlink(missing_ok=True)
+        tools = epochd.fence_tools(mail, grant=g)
+        with pytest.raises(MCPError, match="[Tt]imed out"):
+            await tools.call_tool("send", {"to": "slow"}, read_timeout_seconds=1)
+        until(stage.take_mails)
+        go.touch()
+
+    async def repeat(g: epochd.Grant) -> None:
+        sent = await epochd.fence_tools(mail, grant=g).call_tool("send", {"to": "slow"})
+        assert sent.meta["epochd/replayed"] and stage.take_mails() == []
+
+    async with mail:
+        with pytest.raises(epochd.CallInFlight, match="'send' got no answer"):
+            async with client.resume(handle, task=f"{job}/1", attempt=1) as g:
+                await time_out(g)
+        async with client.resume(handle, task=f"{job}/1", attempt=2) as g:
+            await repeat(g)
+        async with client.resume(handle, task=f"{job}/2", attempt=1) as g:
+            await time_out(g)
+            await repeat(g)
+    client.release(handle)
+
+
+@in_event_loop
 async def test_a_call_that_stays_in_flight_ends_a_steps_openai_agent(
     client: epochd.Client, stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -198,7 +233,7 @@ async def test_a_call_that_stays_in_flight_ends_a_steps_openai_agent(
     with client.grant(job, ttl="1m") as g:
         handle = g.detach()
     async with python_client("mcp", [url]) as earlier, server:
-        with client.resume(handle, task=job, attempt=1) as g:
+        with pytest.raises(epochd.CallInFlight), client.resume(handle, task=job, attempt=1) as g:
             call = asyncio.create_task(epochd.fence_tools(earlier, grant=g).call_tool("send", mail))
             await asyncio.to_thread(until, stage.take_mails)
         try:

@@ -106,16 +106,20 @@ export class ToolFence {
     const sending = guesses.begin(this.#id, hasOwnIntent ? undefined : digestOf(name, args));
     const named = hasOwnIntent ? message : withMeta(message, [['intent', sending.intent]]);
     const intent = named.params?._meta?.['epochd/intent'];
+    lease.unanswered?.set(intent, name);
     try {
       const result = await this.#send(lease, named, rest);
+      if (!(refusalOf(result) instanceof CallInFlight)) lease.unanswered?.delete(intent);
       const outcome = outcomeOf(result);
       if (outcome === 'delegated') this.#beginTask(lease, taskIdOf(result), sending);
       else guesses.end(sending, outcome);
       recordOutcome(lease, intent, outcome);
       if (outcome !== 'replayed' || ownsReplay(sending, { isError: false })) return result;
     } catch (error) {
-      guesses.end(sending, outcomeOfError(error));
-      recordOutcome(lease, intent, outcomeOfError(error));
+      const outcome = outcomeOfError(error);
+      if (outcome !== 'unanswered') lease.unanswered?.delete(intent);
+      guesses.end(sending, outcome);
+      recordOutcome(lease, intent, outcome);
       if (!isReplayedError(error) || ownsReplay(sending, { isError: true })) throw error;
     }
     return this.#sendWithIntent(lease, message, rest);

@@ -9,7 +9,7 @@ import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/cli
 import { StdioClientTransport } from '@modelcontextprotocol/client/stdio';
 import { Client as OldClient } from '@modelcontextprotocol/sdk/client/index.js';
 import { StreamableHTTPClientTransport as OldTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
-import { CallInDoubt, type Grant, GrantLost, NotForwarded, Superseded, UsageError } from 'epochd';
+import { CallInDoubt, CallInFlight, type Grant, GrantLost, NotForwarded, Superseded, UsageError } from 'epochd';
 import { fenceTools } from 'epochd/gateway';
 import { z } from 'zod';
 import { setting, until } from '../support/cluster.js';
@@ -352,6 +352,30 @@ test("a step's retry waits for its earlier attempt's call, and gets the replay",
   mayAnswer = true;
   await call;
   assert.match(JSON.stringify(await retry), /REPLAYED/);
+  assert.deepEqual(outbox, ['slow']);
+  await client.release(handle);
+});
+
+test("a step that catches its call's abort fails, unless it gets the answer", async (t) => {
+  const { send } = await newClient(t, `${await startGateway(`${server}/mcp`, '--mcp')}/mcp`);
+  const handle = await client.withGrant(job, (g) => g.detach());
+  const abandonCall = () => abandon((signal) => send({ to: 'slow' }, signal));
+  const asBlock = () => client.withResumed(handle, { task: `${job}/1`, attempt: 1 }, abandonCall);
+  const withDisposal = async () => {
+    await using g = await client.resume(handle, { task: `${job}/2`, attempt: 1 });
+    await g.run(abandonCall);
+  };
+  for (const [index, step] of [asBlock, withDisposal].entries()) {
+    await assert.rejects(step, (error) => error instanceof CallInFlight && /"send" got no answer/.test(error.message));
+    const retry = client.withResumed(handle, { task: `${job}/${index + 1}`, attempt: 2 }, () => send({ to: 'slow' }));
+    assert.match(JSON.stringify(await retry), /REPLAYED/);
+    assert.deepEqual(outbox, ['slow']);
+    [outbox, mayAnswer] = [[], false];
+  }
+  await client.withResumed(handle, { task: `${job}/3`, attempt: 1 }, async () => {
+    await abandonCall();
+    await send({ to: 'slow' });
+  });
   assert.deepEqual(outbox, ['slow']);
   await client.release(handle);
 });

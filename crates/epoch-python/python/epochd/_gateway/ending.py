@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 
-from .._errors import CallInDoubt, Error, GrantLost, Superseded
+from .._errors import CallInDoubt, Error, GrantLost, Superseded, from_gateway
 from .._lease import Lease
 
 #: Whether this program uses a gateway. If so, every expiry is raised as `Superseded`. After a
@@ -52,6 +52,23 @@ def raise_ending(lease: Lease, loss: GrantLost | None, error: BaseException | No
             raise lease.call_in_doubt
         if _has_gateway and type(loss) is GrantLost:
             raise as_superseded(loss)
+        if loss is None:
+            _require_answers(lease)
     elif isinstance(error, Exception) and (ending := ending_in(error)) and ending is not error:
         # Raise a copy, because the original is already among the causes of `error`.
         raise copy.copy(ending) from error
+
+
+def _require_answers(lease: Lease) -> None:
+    """Fails a step that has left a tool call without an answer.
+
+    The step's retry repeats the call under the same intent. If the step succeeded, the model would
+    repeat the call in another step, as a new action.
+    """
+    if lease.is_step and (tools := list(lease.unanswered.values())):
+        raise from_gateway(
+            "mcp",
+            "CALL_IN_FLIGHT",
+            f"the step's call of the tool {tools[0]!r} got no answer, and may still run; retry the "
+            "step to get the result, and raise the call's time-out if this recurs",
+        )

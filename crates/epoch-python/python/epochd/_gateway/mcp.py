@@ -162,15 +162,21 @@ async def _send_with_intent(
     while True:
         signed = {**meta, **_meta_for(lease, tool)}
         sending = guesses.begin(settings.server_id, digest)
+        intent = str(meta.get("epochd/intent", sending.intent))
+        lease.unanswered[intent] = tool
         try:
             result = await send(meta={"epochd/intent": sending.intent, **signed})
         except BaseException as error:
             outcome = _outcome_of_error(error)
             guesses.end(sending, outcome)
+            if outcome != "unanswered":
+                lease.unanswered.pop(intent, None)
             if outcome != "replayed" or sending.owns_replay(is_error=True):
                 raise
             continue
         guesses.end(sending, _outcome_of(result))
+        if not isinstance(_refusal_of(result), CallInFlight):
+            lease.unanswered.pop(intent, None)
         if not is_replay(result) or sending.owns_replay(is_error=False):
             for answers in _collectors.get():
                 answers.append(Answer(guesses, sending, result))
