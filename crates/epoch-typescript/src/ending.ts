@@ -34,10 +34,10 @@ export async function endingOf(lease: Lease, error: unknown): Promise<unknown> {
  */
 export function requireAnswers(lease: Lease): void {
   const [tool] = lease.unanswered?.values() ?? [];
-  if (tool === undefined || !lease.isResumed || !lease.attempt) return;
+  if (tool === undefined || !lease.isStep) return;
   const message =
     `the step's call of the tool ${JSON.stringify(tool)} got no answer, and may still run; ` +
-    "retry the step to get the result, and raise the call's time-out if this recurs";
+    "retry the step, and raise the call's time-out if this recurs";
   throw fromGateway('mcp', 'CALL_IN_FLIGHT', message);
 }
 

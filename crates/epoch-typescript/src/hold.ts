@@ -85,6 +85,10 @@ export class Hold implements Lease {
     return this.#handle !== undefined;
   }
 
+  get isStep(): boolean {
+    return this.isResumed && this.attempt !== undefined;
+  }
+
   get abandonment(): GrantLost | undefined {
     // These reads check the clock, and call `dismiss` if the time is over.
     if (!this.#delivery?.deadline?.signal.aborted) this.#stepSession?.loss();

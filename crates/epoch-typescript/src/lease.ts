@@ -14,8 +14,8 @@ export interface Lease {
    * copy of the package may lack the field.
    */
   readonly attempt?: TaskAttempt | undefined;
-  /** Whether the grant was resumed from a handle. A lease from an older copy of the package lacks the field. */
-  readonly isResumed?: boolean;
+  /** Whether an attempt of a task has resumed the grant. A lease from an older copy of the package lacks the field. */
+  readonly isStep?: boolean;
   /** The schema of the PostgreSQL guard: lower-case letters, digits and `_`, without quotes. */
   readonly guardSchema: string;
   /** A signal that aborts as soon as `loss()` returns an error. */

@@ -8,7 +8,9 @@ import os
 import shutil
 import sqlite3
 import subprocess
+import threading
 from contextlib import closing, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from unittest import mock
 
@@ -215,6 +217,74 @@ async def test_a_step_that_catches_its_calls_time_out_fails_unless_it_gets_the_a
         async with client.resume(handle, task=f"{job}/2", attempt=1) as g:
             await time_out(g)
             await repeat(g)
+    client.release(handle)
+
+
+class _FaultyTools(BaseHTTPRequestHandler):
+    """Answers the tool `proxied` as a proxy that timed out, and breaks the schema of `count`."""
+
+    def do_POST(self) -> None:
+        call = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if call.get("params", {}).get("name") == "proxied":
+            self.send_error(504)
+            return
+        schema = {"type": "object", "required": ["n"]}
+        result = {
+            "initialize": {
+                "protocolVersion": REVISIONS["legacy"],
+                "capabilities": {"tools": {}},
+                "serverInfo": {"name": "faulty", "version": "1"},
+            },
+            "tools/list": {
+                "tools": [{"name": "count", "inputSchema": schema, "outputSchema": schema}]
+            },
+            "tools/call": {"content": [], "structuredContent": {}},
+        }.get(call["method"])
+        self.send_response(200 if result else 202)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        if result:
+            answer = {"jsonrpc": "2.0", "id": call["id"], "result": result}
+            self.wfile.write(json.dumps(answer).encode())
+
+
+@in_event_loop
+async def test_a_step_takes_an_invalid_result_for_an_answer_but_not_a_proxys_error(
+    client: epochd.Client, stage: Stage
+) -> None:
+    from mcp import MCPError
+
+    server = stage.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), _FaultyTools))
+    threading.Thread(target=server.serve_forever, args=[0.01]).start()
+    stage.callback(server.shutdown)
+    url, job = f"http://127.0.0.1:{server.server_port}", new_job()
+    with client.grant(job, ttl="1m") as g:
+        handle = g.detach()
+    async with python_client("mcp", [url], "legacy") as tools:
+        invalid = pytest.raises(RuntimeError, match="Invalid structured content")
+        with client.resume(handle, task=job, attempt=1) as g, invalid:
+            await epochd.fence_tools(tools, grant=g).call_tool("count", {})
+        retry = client.resume(handle, task=job, attempt=2)
+        with pytest.raises(epochd.CallInFlight), retry as g, pytest.raises(MCPError):
+            await epochd.fence_tools(tools, grant=g).call_tool("proxied", {})
+    client.release(handle)
+
+
+@in_event_loop
+async def test_a_resumed_grant_without_a_task_returns_a_refusal_and_does_not_fail(
+    client: epochd.Client, stage: Stage
+) -> None:
+    mail = python_client("mcp", stage.tools("stdio", "--wait", "0s"))
+    with client.grant(new_job(), ttl="1m") as g:
+        handle = g.detach()
+    async with mail, client.resume(handle) as g:
+        tools, meta = epochd.fence_tools(mail, grant=g), {"epochd/intent": "a"}
+        first = asyncio.create_task(tools.call_tool("send", {"to": "slow"}, meta=meta))
+        await asyncio.to_thread(until, stage.take_mails)
+        early = await tools.call_tool("send", {"to": "slow"}, meta=meta)
+        assert early.meta["epochd/reason"] == "CALL_IN_FLIGHT"
+        (stage.folder / "outbox.txt.go").touch()
+        await first
     client.release(handle)
 
 

@@ -60,7 +60,7 @@ export class ToolFence {
     let result;
     try {
       const send = () => (lease ? this.#sendWithIntent(lease, message, rest) : this.#request(message, ...rest));
-      result = await (lease?.isResumed ? sendAsStep(lease, send) : send());
+      result = await (lease?.isStep ? sendAsStep(lease, send) : send());
     } catch (error) {
       if (isReplayedError(error)) warnOfFailure(lease, call);
       throw error;

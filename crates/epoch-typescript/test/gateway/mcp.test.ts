@@ -393,7 +393,7 @@ for (const [handling, caught] of Object.entries(FRAMEWORKS)) {
     const upstream = await serve(answerOnce, outage.signal);
     const { bind } = await vercelClient(t, `${await startGateway(`${upstream}/mcp`, '--mcp')}/mcp`);
     const handle = await client.withGrant(job, (g) => g.detach());
-    const step = client.withResumed(handle, async (g) => {
+    const step = client.withResumed(handle, { task: job, attempt: 1 }, async (g) => {
       const send = bind(g);
       await send('ada');
       outage.abort();

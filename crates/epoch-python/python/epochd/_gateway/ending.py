@@ -70,5 +70,5 @@ def _require_answers(lease: Lease) -> None:
             "mcp",
             "CALL_IN_FLIGHT",
             f"the step's call of the tool {tools[0]!r} got no answer, and may still run; retry the "
-            "step to get the result, and raise the call's time-out if this recurs",
+            "step, and raise the call's time-out if this recurs",
         )

@@ -40,6 +40,8 @@ _PROOF_URL = "https://mcp.invalid/"
 #: replayed error.
 REPLAYED = "REPLAYED: this is the stored result of an earlier call. The tool was not run again."
 _UNANSWERED_CODES = (types.REQUEST_TIMEOUT, types.CONNECTION_CLOSED)
+#: The message that the SDK makes up for an HTTP error, such as a proxy's 504.
+_HTTP_ERROR = "Server returned an error response"
 
 
 class Answer(NamedTuple):
@@ -103,7 +105,7 @@ async def call_fenced(
             once = functools.partial(
                 _send_with_intent, settings, lease, tool, arguments, meta or {}, send
             )
-            result = await (_send_as_step(lease, once) if lease.is_resumed else once())
+            result = await (_send_as_step(lease, once) if lease.is_step else once())
     except MCPError as failure:
         if _outcome_of_error(failure) == "replayed":
             warn_of_failure(lease, call, None)
@@ -169,7 +171,8 @@ async def _send_with_intent(
         except BaseException as error:
             outcome = _outcome_of_error(error)
             guesses.end(sending, outcome)
-            if outcome != "unanswered":
+            # The SDK raises `RuntimeError` for a result that breaks the tool's output schema.
+            if outcome != "unanswered" or isinstance(error, RuntimeError):
                 lease.unanswered.pop(intent, None)
             if outcome != "replayed" or sending.owns_replay(is_error=True):
                 raise
@@ -189,7 +192,8 @@ def _outcome_of_error(error: BaseException) -> Outcome:
     # A JSON-RPC error has no `_meta`, so only the appended text marks it as a replay.
     if error.message.endswith(REPLAYED):
         return "replayed"
-    return "unanswered" if error.code in _UNANSWERED_CODES else "error"
+    is_unanswered = error.code in _UNANSWERED_CODES or error.message == _HTTP_ERROR
+    return "unanswered" if is_unanswered else "error"
 
 
 def _outcome_of(result: object) -> Outcome:
