@@ -21,8 +21,8 @@ export interface Lease {
   /** A signal that aborts as soon as `loss()` returns an error. */
   readonly signal: AbortSignal;
   /**
-   * Set when a gateway call has an unknown outcome, as has a step's call that only its retry can settle. It stops
-   * this block's further writes, and is thrown when the block ends.
+   * The error of a gateway call whose outcome is unknown, or of a step's refused call that the step must retry. The
+   * error stops this block's further writes, and is thrown when the block ends.
    */
   callInDoubt: EpochError | undefined;
   /**

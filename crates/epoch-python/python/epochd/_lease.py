@@ -68,8 +68,8 @@ class Lease:
         #: If this block resumed a grant that was kept for open transactions, this holds the
         #: transactions that earlier blocks had admitted.
         self.earlier = Transactions()
-        #: The error of a gateway call whose outcome is unknown, as is that of a step's call which
-        #: only its retry can settle. Once it is set, the gateway refuses this block's writes.
+        #: The error of a gateway call whose outcome is unknown, or of a step's refused call that
+        #: the step must retry. Once it is set, the gateway refuses this block's writes.
         self.call_in_doubt: Error | None = None
         #: The names of the tools whose calls have no answer yet, keyed by intent id.
         self.unanswered: dict[str, str] = {}

@@ -54,6 +54,7 @@ export function refused(lease: Lease | undefined, refusal: EpochError): EpochErr
       'the call has no grant: inside client.withGrant(), use gateway.bind(grant) or fenceTools(client, { grant })';
     return new CertificateInvalid(`${refusal.message}; ${hint}`, refusal.detail);
   }
+  // The first `CallInDoubt` stays. It replaces a step's retryable refusal, because it needs an operator.
   if (refusal instanceof CallInDoubt && !(lease.callInDoubt instanceof CallInDoubt)) lease.callInDoubt = refusal;
   if (refusal instanceof GrantLost) {
     lease.lose(refusal);

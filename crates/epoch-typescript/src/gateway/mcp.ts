@@ -179,6 +179,7 @@ async function sendAsStep(lease: Lease, send: () => Promise<unknown>): Promise<u
     const refusal = refusalOf(result);
     if (!refusal?.retryable) return result;
     const error = refused(lease, refusal);
+    // The lease's loss, or its earlier call in doubt, takes precedence.
     if (error !== refusal) throw error;
     if (!(error instanceof CallInFlight) || nowMs() >= deadline) {
       // A framework may catch this error and pass it to the model. The step must fail anyway.

@@ -136,6 +136,7 @@ async def _send_as_step(lease: Lease, send: Callable[[], Awaitable[Result]]) -> 
             return result
         error = refused(lease, refusal)
         if error is not refusal:
+            # The lease's loss, or its earlier call in doubt, takes precedence.
             raise error
         if not isinstance(error, CallInFlight) or time.monotonic() >= deadline:
             # A framework may catch this error and pass it to the model. The step must fail anyway.
@@ -171,8 +172,8 @@ async def _send_with_intent(
         except BaseException as error:
             outcome = _outcome_of_error(error)
             guesses.end(sending, outcome)
-            # The SDK raises `RuntimeError` for a result that breaks the tool's output schema.
-            if outcome != "unanswered" or isinstance(error, RuntimeError):
+            # The SDK raises a plain `RuntimeError` for a result that breaks the output schema.
+            if outcome != "unanswered" or type(error) is RuntimeError:
                 lease.unanswered.pop(intent, None)
             if outcome != "replayed" or sending.owns_replay(is_error=True):
                 raise
