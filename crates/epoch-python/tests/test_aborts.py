@@ -92,6 +92,23 @@ async def test_a_write_after_a_commit_inside_the_block_is_reported(
     assert database.bodies("report", report_id) == ["before"]
 
 
+@on("psycopg", "psycopg-async", "psycopg pgbouncer")
+@in_event_loop
+async def test_a_chained_commit_is_reported_and_no_block_changes_the_next_transaction(
+    client: epochd.Client, database: Database, scope: str, report_id: str
+) -> None:
+    async with database.connect() as db, client.grant(scope) as g:
+        with pytest.raises(epochd.UsageError, match="what came before is stored"):
+            async with entered(g.transaction(db.connection)):
+                await done(db.execute("COMMIT AND CHAIN"))
+                await done(db.execute(insert("note", report_id, "not admitted")))
+        async with entered(g.transaction(db.connection)):
+            await done(db.execute(insert("note", report_id, "admitted")))
+        async with entered(db.begin()):
+            await done(db.execute(insert("note", report_id, "later")))
+    assert sorted(database.bodies("note", report_id)) == ["admitted", "later"]
+
+
 @on("django", "django-sqlite", "psycopg")
 @in_event_loop
 async def test_a_rollback_that_the_caller_requests_of_the_block_is_no_error(

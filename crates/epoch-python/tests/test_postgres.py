@@ -118,6 +118,8 @@ def test_a_refusal_is_recorded_at_any_isolation_level_and_under_a_named_savepoin
     client: epochd.Client, database_url: str, scope: str, report_id: str
 ) -> None:
     with client.grant(scope) as g, psycopg.connect(database_url) as db:
+        db.execute("SELECT 1", prepare=True)
+        db.commit()
         db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
         with pytest.raises(psycopg.Error, match="guard refused this transaction"), db.transaction():
             db.execute("INSERT INTO note VALUES (%s, 'earlier')", [report_id])

@@ -40,7 +40,7 @@ from ._objects.granted import Objects
 from ._objects.store import Listing, ObjectContent, ObjectInfo, ObjectReader, ObjectStore, Swept
 from ._records import Record, RecordChange, RecordInfo
 from ._template import scope
-from ._write import Admission
+from ._write import Admission, Executed
 
 __version__ = _native.VERSION
 
@@ -54,6 +54,7 @@ __all__ = [
     "Denied",
     "EpochForked",
     "Error",
+    "Executed",
     "Gateway",
     "Grant",
     "GrantLost",

@@ -20,7 +20,7 @@ class Commits:
     """The outcomes of the transactions that one block has admitted."""
 
     def __init__(self) -> None:
-        #: How many blocks of `Grant.transaction` have committed.
+        #: How many blocks of `Grant.transaction` and calls of `Grant.execute` have committed.
         self.stored = 0
         self._number = next(_numbers)
         #: One token for each COMMIT that has no answer: it is still running, or was interrupted.

@@ -7,9 +7,11 @@ from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, overload
 
-from ._drivers import AsyncConnection, Connection, driver_for
+from . import _settings
+from ._drivers import AsyncConnection, Connection, Statement, driver_for
 from ._errors import GrantLost, UsageError
 from ._guard import Guard
+from ._guard_execute import execute
 from ._guard_postgres import PostgresGuard
 from ._guard_sqlite import SqliteGuard
 from ._lease import Lease, Lost
@@ -18,7 +20,7 @@ from ._objects.steps import awaited, blocking, result
 from ._objects.store import ObjectStore
 from ._records import GrantRecords
 from ._settings import Path
-from ._write import Admission, Write, as_bytes, intent_id
+from ._write import Admission, Executed, Write, as_bytes, intent_id
 
 #: A challenge becomes an audience of the certificate. If any text passed, a service could get a
 #: certificate that is meant for another service.
@@ -84,7 +86,7 @@ class Grant(GrantRecords):
 
     @property
     def committed(self) -> int:
-        """How many `transaction` blocks have committed under this grant's block."""
+        """How many `transaction` blocks and `execute` calls have committed in the grant's block."""
         return self._lease.commits.stored
 
     @property
@@ -185,7 +187,7 @@ class Grant(GrantRecords):
           `session.begin()` raises, but the rollback of `with session.begin()` does not.
         - Django: its driver decides. The rollback of `atomic()` after a failed save raises nothing.
         """
-        write = Write(self.scope if scope is None else scope, intent, payload, expected_revision)
+        write = Write(self._scope_of(scope), intent, payload, expected_revision)
         guard = self._guard(connection)
         return guard.driver.call(guard.admit(write))
 
@@ -242,9 +244,60 @@ class Grant(GrantRecords):
         cancellation does, and so can a time-out or a lost connection. The transaction may then be
         stored or not, and counts in `in_doubt`. With an `intent`, you can safely repeat it.
         """
-        write = Write(self.scope if scope is None else scope, intent, payload, expected_revision)
+        write = Write(self._scope_of(scope), intent, payload, expected_revision)
         guard = self._guard(connection)
         return guard.driver.block(guard.transaction(write))
+
+    @overload
+    def execute(
+        self,
+        connection: Connection,
+        sql: Any,
+        params: Any = None,
+        *,
+        intent: str | None = None,
+        payload: bytes | str | None = None,
+        expected_revision: int | None = None,
+        scope: str | None = None,
+    ) -> Executed: ...
+
+    @overload
+    def execute(
+        self,
+        connection: AsyncConnection,
+        sql: Any,
+        params: Any = None,
+        *,
+        intent: str | None = None,
+        payload: bytes | str | None = None,
+        expected_revision: int | None = None,
+        scope: str | None = None,
+    ) -> Coroutine[Any, Any, Executed]: ...
+
+    def execute(
+        self,
+        connection: object,
+        sql: Any,
+        params: Any = None,
+        *,
+        intent: str | None = None,
+        payload: bytes | str | None = None,
+        expected_revision: int | None = None,
+        scope: str | None = None,
+    ) -> Any:
+        """Admits, runs one statement and commits, like a `transaction` block around the statement.
+
+        `sql` and `params` are as the connection's own `execute` takes them. asyncpg takes a list of
+        parameters, and SQLAlchemy also takes text. On a replay, the statement does not run.
+
+        On an idle psycopg 3 connection this usually takes one round trip. There, the statement and
+        its COMMIT are sent together, so a time-out on the client, a cancellation or a lost
+        connection leaves the write in doubt. It is never sent again. With an `intent`, you can
+        safely repeat it.
+        """
+        write = Write(self._scope_of(scope), intent, payload, expected_revision)
+        guard = self._guard(connection)
+        return guard.driver.call(execute(guard, write, Statement(sql, params)))
 
     @overload
     def finish(self, connection: Connection, intent: str, outcome: bytes | str) -> None: ...
@@ -292,6 +345,9 @@ class Grant(GrantRecords):
 
     def __repr__(self) -> str:
         return f"<epochd.Grant of {self.scope!r} at epoch {self.epoch}>"
+
+    def _scope_of(self, scope: str | None) -> str:
+        return self.scope if scope is None else _settings.scope(scope)
 
     def _guard(self, connection: object) -> Guard:
         driver = driver_for(connection)

@@ -45,6 +45,8 @@ class Guard(ABC):
     #: The transaction of the last admission. It is None if no other connection can reach the
     #: database.
     identity: TransactionIdentity | None = None
+    #: Whether the admission is that of a `transaction` block.
+    _is_block = False
     #: Whether `_admit` may raise `KeysImported`.
     _may_begin_again = False
     #: Whether `transaction` has already restarted after `KeysImported`.
@@ -70,6 +72,7 @@ class Guard(ABC):
 
     @asynccontextmanager
     async def transaction(self, write: Write) -> AsyncIterator[Admission]:
+        self._is_block = True
         if await self.driver.can_begin():
             self._may_begin_again = not (
                 self._has_begun_again or self.lease.transactions.any_open()
@@ -81,7 +84,7 @@ class Guard(ABC):
         # `Rollback` exception is such a request: it skips the checks below, and `block` swallows
         # it.
         begins_again = has_ended_early = False
-        with self._explaining_disconnect(), ExitStack() as after_block:
+        with self.explaining_disconnect(), ExitStack() as after_block:
             async with block:
                 try:
                     admission = await self._admit_block(write, after_block)
@@ -96,14 +99,14 @@ class Guard(ABC):
                         if self.lease.outlived is not None and not has_ended_early:
                             raise self.lease.outlived
                         # The end of `block` commits, and `after_block` sees the outcome.
-                        after_block.enter_context(self.lease.commits.committing(self._is_stored))
+                        after_block.enter_context(self.lease.commits.committing(self.is_stored))
             if has_ended_early:
                 await self._require_committed()
         if begins_again:
             async with self.transaction(write) as admission:
                 yield admission
 
-    def _is_stored(self, error: BaseException) -> bool | None:
+    def is_stored(self, error: BaseException) -> bool | None:
         """Whether a transaction is stored although its COMMIT raised `error`. None if unknown.
 
         A cancellation, a client's time-out and a lost connection prove nothing.
@@ -116,7 +119,7 @@ class Guard(ABC):
         return False if is_refusal else None
 
     @contextmanager
-    def _explaining_disconnect(self) -> Iterator[None]:
+    def explaining_disconnect(self) -> Iterator[None]:
         """Turns the error of a lost connection into `GrantLost`, if the grant is lost too.
 
         A successor terminates a stalled holder's connection, and the holder must not retry.

@@ -6,6 +6,7 @@ import json
 from typing import Any, NamedTuple
 
 from ._drivers import Driver, Row, diagnose, is_aborted
+from ._drivers.base import MARK
 from ._drivers.errors import TRANSACTION_FAILED
 from ._errors import (
     ABORTED,
@@ -24,39 +25,41 @@ from ._write import Admission, Write
 
 #: The lowest schema version (step) of the guard that these calls need. Functions of later steps are
 #: used only where they are installed.
-_VERSION = 6
+VERSION = 6
 #: The most times that `_remedy` may run for one call. This allows for one import of keys, one fresh
 #: certificate, and three answers to a challenge. Three answers are allowed because the challenge
 #: can change before it is answered.
 _REMEDIES_MAX = 5
 
-_CERTIFICATE = "CAST(:certificate AS text)"
-_ADMIT = f"""({_CERTIFICATE}, CAST(:scope AS text), intent => CAST(:intent AS text),
+CERTIFICATE = "CAST(:certificate AS text)"
+ADMIT = f"""({CERTIFICATE}, CAST(:scope AS text), intent => CAST(:intent AS text),
     expected_revision => CAST(:revision AS bigint), payload_sha256 => CAST(:digest AS bytea))"""
-_ADVANCE = f"({_CERTIFICATE}, CAST(:scope AS text))"
-_NEEDS_BUNDLES = f"needs_bundles({_CERTIFICATE})"
-_CHALLENGE = f"challenge({_CERTIFICATE}, CAST(:scope AS text))"
-_IS_VERIFIED = f"is_verified({_CERTIFICATE}, CAST(:scope AS text))"
+_ADVANCE = f"({CERTIFICATE}, CAST(:scope AS text))"
+_NEEDS_BUNDLES = f"needs_bundles({CERTIFICATE})"
+_CHALLENGE = f"challenge({CERTIFICATE}, CAST(:scope AS text))"
+_IS_VERIFIED = f"is_verified({CERTIFICATE}, CAST(:scope AS text))"
 _FINISH = "finish(CAST(:scope AS text), CAST(:intent AS text), CAST(:outcome AS bytea))"
 # JSON is sent as text, so that the application's codec for jsonb does not matter.
 _IMPORT = "import_bundles(CAST(CAST(:chain AS text) AS jsonb))"
-_RECORD = f"record_refusal(CAST(CAST(:detail AS text) AS jsonb), {_CERTIFICATE})"
+_RECORD = f"record_refusal(CAST(CAST(:detail AS text) AS jsonb), {CERTIFICATE})"
 
 _IDENTITY = """pg_catalog.concat(pg_catalog.current_database(), ' ',
     CAST(pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()) AS numeric)),
     pg_catalog.pg_backend_pid()"""
-# Stores the certificate in a transaction-local setting. The same round trip finds out which
-# optional functions the guard has, and the transaction's identity.
-_SET_CERTIFICATE = f"""SELECT
-    pg_catalog.set_config('epochd.certificate', {_CERTIFICATE}, true) = '',
+#: Stores the certificate in a transaction-local setting.
+STORE_CERTIFICATE = f"SELECT pg_catalog.set_config('epochd.certificate', {CERTIFICATE}, true) = ''"
+# The same round trip finds out which optional functions the guard has, and the transaction's
+# identity.
+_SET_CERTIFICATE = f"""{STORE_CERTIFICATE},
     pg_catalog.to_regprocedure(CAST(:challenge AS text)) IS NOT NULL,
     pg_catalog.to_regprocedure(CAST(:verified AS text)) IS NOT NULL,
     pg_catalog.has_function_privilege(
         pg_catalog.to_regprocedure(CAST(:once AS text)), 'EXECUTE') IS TRUE, {_IDENTITY}"""
-_CERTIFICATE_AS_SET = "pg_catalog.current_setting('epochd.certificate')"
+CERTIFICATE_AS_SET = "pg_catalog.current_setting('epochd.certificate')"
 #: The current transaction's id. An admitted transaction always has one, because it has locked the
 #: fence's row.
 _TRANSACTION_ID = "CAST(pg_catalog.pg_current_xact_id_if_assigned() AS text)"
+_SET_MARK = f"pg_catalog.set_config('{MARK}', 'on', true) = 'on'"
 # Whether the transaction `:id` has committed. A session inside a test's outer transaction never
 # really commits, so the id also counts if it is still the current one.
 _HAS_COMMITTED = f"""pg_catalog.pg_xact_status(CAST(CAST(:id AS text) AS xid8)) = 'committed'
@@ -80,7 +83,7 @@ _TIMEOUT_MS_MAX = 2**31 - 1
 
 #: The messages of `NotReady`. The SQLSTATE of the failed call to the guard selects the message.
 _NOT_INSTALLED = "the guard is not installed in schema {schema}; run `epochctl guard install`"
-_CAUSES = {
+CAUSES = {
     "3F000": _NOT_INSTALLED + ", or give connect() the guard_schema that it has",
     "42883": _NOT_INSTALLED + ", which also upgrades it",
     "42501": "this role may not use the guard; allow it with `epochctl guard install --writer`",
@@ -101,6 +104,16 @@ class _Installed(NamedTuple):
     is_verified: bool = True
 
 
+def admit_values(write: Write) -> dict[str, Any]:
+    """Returns the parameters of `ADMIT`, except for the certificate."""
+    return {
+        "scope": write.scope,
+        "intent": write.intent,
+        "revision": write.expected_revision,
+        "digest": None if write.intent is None else write.digest,
+    }
+
+
 class PostgresGuard(Guard):
     #: The trust bundles, if this call has imported them.
     _chain: str | None = None
@@ -116,16 +129,12 @@ class PostgresGuard(Guard):
     _found: tuple[_Installed, TransactionIdentity] | None = None
     #: The id of the transaction that this call has admitted.
     _transaction_id: str | None = None
+    #: Whether the admission also sets `MARK`.
+    _marks = False
 
     async def _admit(self, write: Write) -> Admission:
-        replayed, revision, outcome = await self._present(
-            "admit",
-            _ADMIT,
-            scope=write.scope,
-            intent=write.intent,
-            revision=write.expected_revision,
-            digest=None if write.intent is None else write.digest,
-        )
+        self._marks = self._is_block and self.driver.can_mark()
+        replayed, revision, outcome = await self._present("admit", ADMIT, **admit_values(write))
         return Admission(replayed, revision, None if outcome is None else bytes(outcome))
 
     async def _limit_idle_time(self, seconds: float) -> None:
@@ -142,7 +151,12 @@ class PostgresGuard(Guard):
         return bool((await self._present("advance", _ADVANCE, scope=self.lease.arguments.scope))[0])
 
     async def _is_intact(self) -> bool:
-        """Compares transaction ids, since a driver cannot tell this transaction from the next."""
+        """Unless the mark is still set, compares transaction ids.
+
+        A driver's status cannot tell this transaction from the next.
+        """
+        if self._marks and self.driver.is_marked():
+            return True
         is_open = await self.driver.in_transaction()
         if not is_open and not await self.driver.runs_without_begin():
             return False
@@ -294,8 +308,10 @@ class PostgresGuard(Guard):
 
     async def _call(self, function: str, condition: str = "", **values: Any) -> Row | None:
         schema = self.lease.cluster.schema
-        version = f"{schema}.require_version({_VERSION})"
+        version = f"{schema}.require_version({VERSION})"
         columns = f"*, {_TRANSACTION_ID}, {_IDENTITY}"
+        if self._marks and function.startswith("admit"):
+            condition += f" AND {_SET_MARK}"
         sql = f"SELECT {columns} FROM {schema}.{function} WHERE {version} {condition}"
         return await self._query(sql, values)
 
@@ -306,10 +322,10 @@ class PostgresGuard(Guard):
         query may wait, or the driver puts parameters into the text, the certificate is sent first
         in a separate, quick statement.
         """
-        if _CERTIFICATE in sql and (self._may_wait or await self.driver.interpolator() is not None):
+        if CERTIFICATE in sql and (self._may_wait or await self.driver.interpolator() is not None):
             if self._set != self.certificate:
                 await self._set_certificate()
-            sql = sql.replace(_CERTIFICATE, _CERTIFICATE_AS_SET)
+            sql = sql.replace(CERTIFICATE, CERTIFICATE_AS_SET)
         return await self._row(sql, {**values, "certificate": _Secret(self.certificate)})
 
     async def _row(self, sql: str, values: dict[str, Any]) -> Row | None:
@@ -321,8 +337,8 @@ class PostgresGuard(Guard):
             if state.startswith("ZE") and detail:
                 # The guard's DETAIL has all the information, so the driver's error is dropped.
                 raise self._explained(from_json(detail)) from None
-            if state in _CAUSES:
-                message = _CAUSES[state].format(schema=self.lease.cluster.schema)
+            if state in CAUSES:
+                message = CAUSES[state].format(schema=self.lease.cluster.schema)
                 raise NotReady(message, {"reason": "NOT_READY"}) from error
             raise
 
@@ -347,6 +363,7 @@ class PostgresGuard(Guard):
             routes.add(route)
         else:
             routes.discard(route)
+        self.driver.learn_backend(identity[1])
         self._set = self.certificate
         self._found = _Installed(has_challenge, has_is_verified), TransactionIdentity(*identity)
         return self._found
@@ -374,6 +391,9 @@ class PostgresGuard(Guard):
         self._set = None
 
     async def _record(self, refusal: Refused) -> None:
+        # If psycopg had prepared statements, it has deallocated them after the rollback. That took
+        # a snapshot, after which the isolation level cannot change.
+        await self._roll_back()
         await self.driver.run("SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE")
         self._may_wait = True
         if self._chain is not None:

@@ -112,6 +112,10 @@ class Transactions:
     def any_open(self) -> bool:
         return any(one.is_open() for one in self._all.copy())
 
+    def any_interactive(self) -> bool:
+        """Whether an open transaction can wait for the application. A pipeline has no identity."""
+        return any(one.identity and one.is_open() for one in self._all.copy())
+
     def any_failed(self) -> bool:
         return any(one.has_failed() for one in self._all.copy())
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Any
 
 from . import _native, _settings
 from ._errors import UsageError, translated
@@ -23,6 +24,16 @@ class Admission:
 
 
 @dataclass(frozen=True)
+class Executed(Admission):
+    """The result of `Grant.execute`. On a replay the statement did not run, and has no rows."""
+
+    #: How many rows the statement changed or returned.
+    rowcount: int = 0
+    #: The rows of a `RETURNING` clause or a `SELECT`, in the form that the connection gives them.
+    rows: list[Any] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
 class Write:
     scope: str
     intent: str | None
@@ -30,7 +41,6 @@ class Write:
     expected_revision: int | None
 
     def __post_init__(self) -> None:
-        _settings.scope(self.scope)
         if self.intent is not None:
             intent_id(self.intent)
         if self.payload is not None:

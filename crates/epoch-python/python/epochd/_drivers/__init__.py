@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Awaitable
 from typing import Protocol
 
 from .._errors import UsageError
-from .base import Driver, Row
+from .base import Driver, NotAdmitted, Row, Statement
 from .errors import diagnose, is_aborted, is_disconnect
 
 __all__ = [
     "AsyncConnection",
     "Connection",
     "Driver",
+    "NotAdmitted",
     "Row",
+    "Statement",
     "diagnose",
     "driver_for",
     "is_aborted",
@@ -34,9 +37,14 @@ class AsyncConnection(Protocol):
     def close(self) -> Awaitable[None]: ...
 
 
-def kinds_of(value: object) -> set[tuple[str, str]]:
+def kinds_of(value: object) -> frozenset[tuple[str, str]]:
     """Returns the package and the name of each class that `value` is an instance of."""
-    return {(kind.__module__.split(".")[0], kind.__name__) for kind in type(value).__mro__}
+    return _kinds_in(type(value).__mro__)
+
+
+@functools.lru_cache(maxsize=64)
+def _kinds_in(classes: tuple[type, ...]) -> frozenset[tuple[str, str]]:
+    return frozenset((kind.__module__.split(".")[0], kind.__name__) for kind in classes)
 
 
 def driver_for(connection: object) -> Driver:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import gc
+import re
 import weakref
+from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
@@ -11,8 +13,12 @@ from asyncpg import Connection
 from asyncpg.pool import PoolConnectionProxy
 from asyncpg.transaction import Transaction
 
+from .._errors import UsageError
 from .._supported import require_parts, require_referrers
-from .base import PLACEHOLDER, Driver, HasFailed, IsOpen, Row, Values
+from .base import PLACEHOLDER, Driver, HasFailed, IsOpen, Result, Row, Statement, Values
+
+#: Matches statements that cannot return rows.
+_RETURNS_NOTHING = re.compile(r"\s*(INSERT|UPDATE|DELETE)\b(?!.*RETURNING)", re.I | re.S)
 
 
 class Asyncpg(Driver):
@@ -37,6 +43,20 @@ class Asyncpg(Driver):
         await self._connection.execute(sql)
         return 0
 
+    async def execute(self, statement: Statement) -> Result:
+        sql, params = statement.sql, statement.params or ()
+        if isinstance(params, (Mapping, str, bytes)):
+            raise UsageError("asyncpg takes a list or a tuple of parameters, for $1, $2 and so on")
+        if _RETURNS_NOTHING.match(sql):
+            rows, status = [], await self._connection.execute(sql, *params)
+        else:
+            # Only a prepared statement gives both rows and their count, for one more round trip. It
+            # has no name, because a pooler shares the server's connection with other clients.
+            prepared = await self._connection.prepare(sql, name="")
+            rows, status = await prepared.fetch(*params), prepared.get_statusmsg()
+        count = (status or "").rpartition(" ")[2]
+        return Result.of(int(count) if count.isdecimal() else 0, rows)
+
     async def in_transaction(self) -> bool:
         return bool(self._connection.is_in_transaction())
 
@@ -47,7 +67,7 @@ class Asyncpg(Driver):
         return True
 
     def transaction(self) -> AbstractAsyncContextManager[object]:
-        return self._entered(self._connection.transaction())
+        return self.entered(self._connection.transaction())
 
     async def savepoints(self) -> list[str]:
         # After a refusal, the savepoints of nested transaction blocks must be recreated. Otherwise

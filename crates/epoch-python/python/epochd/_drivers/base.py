@@ -7,12 +7,19 @@ to their end in the caller's thread without an event loop.
 from __future__ import annotations
 
 import asyncio
+import functools
 import re
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import Any, Generic, Optional, TypeVar
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    closing,
+    suppress,
+)
+from typing import Any, Generic, NamedTuple, Optional, TypeVar
 
 from .._calls import awaitable
 
@@ -31,6 +38,33 @@ Veto = Callable[[], Optional[Exception]]
 
 #: Matches a named parameter, such as `:scope`, in the guards' statements.
 PLACEHOLDER = re.compile(r":([a-z]+)")
+#: The setting that marks a transaction, so that its end shows without a query. It is turned on for
+#: that transaction only, and has no effect, because PostgreSQL reads it only when a transaction
+#: begins. From version 14 on, the server reports each change, even after `COMMIT AND CHAIN`.
+MARK = "default_transaction_read_only"
+
+
+class Statement(NamedTuple):
+    """One of the application's statements, with the placeholders of its driver."""
+
+    sql: Any
+    params: Any
+
+
+class Result(NamedTuple):
+    """What a `Statement` has changed or returned."""
+
+    rowcount: int
+    rows: list[Any]
+
+    @classmethod
+    def of(cls, rowcount: int, rows: Sequence[Any]) -> Result:
+        """Evens out the drivers, some of which count no returned rows, or report -1."""
+        return cls(len(rows) or max(rowcount, 0), list(rows))
+
+
+class NotAdmitted(Exception):  # noqa: N818 - the cause is the error
+    """A pipeline was rolled back before the application's statement ran. `__cause__` says why."""
 
 
 class Driver(ABC):
@@ -46,6 +80,27 @@ class Driver(ABC):
     @abstractmethod
     async def run(self, sql: str, values: Values | None = None) -> int:
         """Runs a statement. On SQLite it returns how many rows were changed."""
+
+    @abstractmethod
+    async def execute(self, statement: Statement) -> Result:
+        """Runs the application's statement, with the application's cursor and row factories."""
+
+    def can_pipeline(self) -> bool:
+        """Whether `pipeline` works on this connection now. The connection must be idle."""
+        return False
+
+    async def pipeline(
+        self,
+        admission: Sequence[tuple[str, Values]],
+        statement: Statement,
+        committing: AbstractContextManager[None],
+    ) -> tuple[Row, Result]:
+        """Sends BEGIN, the queries of `admission`, `statement` and COMMIT in one round trip.
+
+        Returns the row of the last admission query, and the statement's result. `committing`
+        surrounds the time from sending the COMMIT to its answer.
+        """
+        raise NotImplementedError
 
     @abstractmethod
     async def in_transaction(self) -> bool:
@@ -85,6 +140,18 @@ class Driver(ABC):
     async def runs_without_begin(self) -> bool:
         """Whether a statement after the transaction's end would commit by itself."""
         return False
+
+    def can_mark(self) -> bool:
+        """Whether the server reports `MARK` to this driver, and the setting is off."""
+        return False
+
+    def is_marked(self) -> bool:
+        """Whether `MARK` is on, in a transaction that is idle and not aborted. It does no I/O."""
+        return False
+
+    def learn_backend(self, pid: int) -> None:
+        """Tells the driver which server process has run its last query."""
+        return
 
     async def connection_id(self) -> int:
         """Returns a number that distinguishes this connection from all other open ones."""
@@ -186,26 +253,36 @@ class Driver(ABC):
     ) -> AsyncIterator[None]:
         try:
             yield
-            await self._done(commit())
+            await self.done(commit())
         except BaseException:
             # Ignore a failed rollback: a lost connection has rolled back already, and the original
             # error gives the cause.
             with suppress(Exception):
-                await self._done(rollback())
+                await self.done(rollback())
             raise
 
-    async def _done(self, result: Any) -> Any:
+    async def done(self, result: Any) -> Any:
         """Awaits `result` if the driver is async, and otherwise returns it as it is."""
         return await result if self.is_async else result
 
-    @asynccontextmanager
-    async def _entered(self, manager: Any) -> AsyncIterator[Any]:
-        if self.is_async:
-            async with manager as entered:
-                yield entered
-        else:
-            with manager as entered:
-                yield entered
+    def entered(self, manager: Any) -> AbstractAsyncContextManager[Any]:
+        """Adapts one of the driver's context managers to `async with`."""
+        adapted: AbstractAsyncContextManager[Any] = manager if self.is_async else _Async(manager)
+        return adapted
+
+
+@functools.lru_cache(maxsize=256)
+def pyformat(sql: str) -> str:
+    """Rewrites one of the guards' statements to the placeholders of psycopg and psycopg2."""
+    return PLACEHOLDER.sub(r"%(\1)s", sql)
+
+
+def execute_on(cursor: Any, statement: Statement) -> Result:
+    """Runs `statement` on a blocking DB-API cursor, and closes the cursor."""
+    with closing(cursor):
+        cursor.execute(*(statement[:1] if statement.params is None else statement))
+        rows = cursor.fetchall() if cursor.description else []
+        return Result.of(cursor.rowcount, rows)
 
 
 def _run(steps: Coroutine[Any, Any, T]) -> T:
@@ -215,6 +292,19 @@ def _run(steps: Coroutine[Any, Any, T]) -> T:
         result: T = stop.value
         return result
     raise AssertionError("a blocking driver has suspended")
+
+
+class _Async:
+    """Adapts a blocking context manager to an `async with` statement that never suspends."""
+
+    def __init__(self, manager: AbstractContextManager[Any]) -> None:
+        self._manager = manager
+
+    async def __aenter__(self) -> Any:
+        return self._manager.__enter__()
+
+    async def __aexit__(self, *error: Any) -> bool | None:
+        return self._manager.__exit__(*error)
 
 
 class _Blocking(Generic[T]):

@@ -17,7 +17,7 @@ from django.utils.connection import ConnectionProxy
 from .._errors import UsageError
 from .._supported import require_parts
 from . import driver_for
-from .base import Driver, HasFailed, IsOpen, Row, Values
+from .base import Driver, HasFailed, IsOpen, Result, Row, Statement, Values, execute_on
 
 
 class Django(Driver):
@@ -44,6 +44,9 @@ class Django(Driver):
         self._connection.validate_no_broken_transaction()
         with self._connection.wrap_database_errors:
             return await self._raw().run(sql, values)
+
+    async def execute(self, statement: Statement) -> Result:
+        return execute_on(self._connection.cursor(), statement)
 
     async def interpolator(self) -> Any:
         return await self._raw().interpolator()
@@ -74,7 +77,7 @@ class Django(Driver):
         if self._is_manual():
             # Without autocommit, atomic() makes only a savepoint.
             return self.take_over()
-        return self._entered(self._atomic())
+        return self.entered(self._atomic())
 
     @contextmanager
     def _atomic(self) -> Iterator[None]:

@@ -5,26 +5,29 @@ from __future__ import annotations
 import gc
 import sys
 import weakref
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any, Callable
 
 import psycopg
 import psycopg.sql
 from psycopg.errors import InFailedSqlTransaction
 from psycopg.pq import PipelineStatus, TransactionStatus
-from psycopg.rows import tuple_row
 from psycopg.transaction import BaseTransaction
 
 from .._errors import ABORTED, UsageError
 from .._supported import require_parts, require_referrers
-from .base import PLACEHOLDER, Driver, HasFailed, IsOpen, Row, Values
+from .base import MARK, Driver, HasFailed, IsOpen, Result, Row, Statement, Values, pyformat
+from .psycopg_pipeline import Pipeline, has_rows, plain_cursor, result_of
 
 # A closed connection has the status UNKNOWN. It counts as idle, and its next statement raises.
 _NO_TRANSACTION = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
-#: Maps the id of each connection that is inside `Psycopg.transaction` to the `Driver` that entered
-#: that block.
+#: Maps the id of each connection that is inside `Psycopg.transaction` or `Psycopg.pipeline` to the
+#: `Driver` that uses it.
 _blocks: dict[int, Driver] = {}
+#: For each connection that was used, whether it is known to reach the server without a pooler.
+_is_direct: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
+_MARK = MARK.encode()
 
 
 class Psycopg(Driver):
@@ -32,31 +35,72 @@ class Psycopg(Driver):
         self._connection = connection
         self.is_async = isinstance(connection, psycopg.AsyncConnection)
         require_parts("psycopg", connection, "wait", "_num_transactions")
-        require_parts("psycopg", psycopg.Transaction(connection), "_stack_index", "_savepoint_name")
-        require_referrers()
+        if connection not in _is_direct:
+            block = psycopg.Transaction(connection)
+            require_parts("psycopg", block, "_stack_index", "_savepoint_name")
+            require_referrers()
+            _is_direct[connection] = False
 
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
-        # Use a plain cursor, whatever cursor and row factories the application has set.
-        kind: Any = psycopg.AsyncCursor if self.is_async else psycopg.Cursor
-        async with self._entered(kind(self._connection, row_factory=tuple_row)) as cursor:
-            async with self._synced():
-                query = PLACEHOLDER.sub(r"%(\1)s", sql) if values else sql
-                # Do not prepare the statement: a pooler may run it on another server connection.
-                await self._done(cursor.execute(query, values, prepare=False))
-            row: Row | None = await self._done(cursor.fetchone()) if cursor.description else None
-            return row
+        cursor = plain_cursor(self, self._connection)
+        if values:
+            await self._execute(cursor, pyformat(sql), values, prepare=self._prepare())
+        else:
+            await self._execute(cursor, sql, prepare=False)
+        row: Row | None = await self.done(cursor.fetchone()) if has_rows(cursor) else None
+        return row
 
     async def run(self, sql: str, values: Values | None = None) -> int:
         await self.row(sql, values)
         return 0
 
+    async def execute(self, statement: Statement) -> Result:
+        cursor = self._connection.cursor()
+        await self._execute(cursor, *statement)
+        return await result_of(self, cursor)
+
+    def can_pipeline(self) -> bool:
+        pgconn = self._connection.pgconn
+        is_idle = pgconn.transaction_status == TransactionStatus.IDLE and not pgconn.pipeline_status
+        return is_idle and psycopg.Pipeline.is_supported()
+
+    async def pipeline(
+        self,
+        admission: Sequence[tuple[str, Values]],
+        statement: Statement,
+        committing: AbstractContextManager[None],
+    ) -> tuple[Row, Result]:
+        with self._reserved():
+            pipeline = Pipeline(self, self._connection, self._prepare())
+            return await pipeline.run(admission, statement, committing)
+
+    def can_mark(self) -> bool:
+        connection = self._connection
+        return not connection.closed and connection.pgconn.parameter_status(_MARK) == b"off"
+
+    def is_marked(self) -> bool:
+        pgconn = self._connection.pgconn
+        is_idle = pgconn.transaction_status == TransactionStatus.INTRANS
+        return is_idle and not pgconn.pipeline_status and pgconn.parameter_status(_MARK) == b"on"
+
+    def learn_backend(self, pid: int) -> None:
+        # A pooler makes up the process id that it gives its client.
+        _is_direct[self._connection] = pid == self._connection.info.backend_pid
+
+    async def can_begin(self) -> bool:
+        return id(self._connection) not in _blocks and not await self.in_transaction()
+
     async def in_transaction(self) -> bool:
-        async with self._synced():
-            status = self._connection.info.transaction_status
-        return status not in _NO_TRANSACTION
+        if self._is_in_pipeline():
+            # The end of a nested pipeline waits for all pending results.
+            async with self.entered(self._connection.pipeline()):
+                pass
+        return self._connection.pgconn.transaction_status not in _NO_TRANSACTION
 
     async def is_implicit(self) -> bool:
-        return not self._connection.autocommit and not self._connection._num_transactions
+        connection = self._connection
+        is_in_block = connection._num_transactions or id(connection) in _blocks
+        return not connection.autocommit and not is_in_block
 
     async def runs_without_begin(self) -> bool:
         return bool(self._connection.autocommit)
@@ -67,6 +111,12 @@ class Psycopg(Driver):
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
+        with self._reserved():
+            async with self.entered(self._connection.transaction()):
+                yield
+
+    @contextmanager
+    def _reserved(self) -> Iterator[None]:
         # Refuse a second, concurrent block on the same connection. The connection's status does not
         # reveal the first block until the server has answered its BEGIN. The second block would
         # become a savepoint, and its end would commit nothing.
@@ -76,8 +126,7 @@ class Psycopg(Driver):
                 "task or thread a connection of its own"
             )
         try:
-            async with self._entered(self._connection.transaction()):
-                yield
+            yield
         finally:
             del _blocks[id(self._connection)]
 
@@ -110,15 +159,23 @@ class Psycopg(Driver):
     def _owner(self) -> Any:
         return self._connection
 
-    @asynccontextmanager
-    async def _synced(self) -> AsyncIterator[None]:
-        """In pipeline mode, waits for all pending results before and after the block."""
-        connection = self._connection
-        if connection.closed or not connection.pgconn.pipeline_status:
-            yield
+    def _prepare(self) -> bool | None:
+        """Returns psycopg's `prepare` for the guard's queries. None leaves it to the connection.
+
+        Behind a pooler nothing is prepared, because it may switch the server's connection.
+        """
+        return None if _is_direct[self._connection] else False
+
+    async def _execute(self, cursor: Any, *arguments: Any, **options: Any) -> None:
+        """Executes a query. In pipeline mode, waits for all pending results before and after it."""
+        if self._is_in_pipeline():
+            async with self.entered(self._connection.pipeline()):
+                await self.done(cursor.execute(*arguments, **options))
         else:
-            async with self._entered(self._connection.pipeline()):
-                yield
+            await self.done(cursor.execute(*arguments, **options))
+
+    def _is_in_pipeline(self) -> bool:
+        return not self._connection.closed and bool(self._connection.pgconn.pipeline_status)
 
 
 class _Watch:
@@ -164,25 +221,26 @@ class _Watch:
             raise InFailedSqlTransaction(ABORTED)
 
     def _wait(self, *args: Any, **kwargs: Any) -> Any:
-        with self._exchange() as connection:
-            return type(connection).wait(connection, *args, **kwargs)
-
-    async def _wait_async(self, *args: Any, **kwargs: Any) -> Any:
-        with self._exchange() as connection:
-            return await type(connection).wait(connection, *args, **kwargs)
-
-    @contextmanager
-    def _exchange(self) -> Iterator[Any]:
         connection: Any = self._connection()
         was_in_failed_block = self.has_failed() and connection._num_transactions
         try:
-            yield connection
+            result = type(connection).wait(connection, *args, **kwargs)
         finally:
             self._note(connection)
-        # The outermost block of an aborted transaction has ended without an exception, so the
-        # application would wrongly assume a commit.
-        if was_in_failed_block and not connection._num_transactions and sys.exc_info()[1] is None:
-            raise InFailedSqlTransaction(ABORTED)
+        if was_in_failed_block:
+            _require_noticed(connection)
+        return result
+
+    async def _wait_async(self, *args: Any, **kwargs: Any) -> Any:
+        connection: Any = self._connection()
+        was_in_failed_block = self.has_failed() and connection._num_transactions
+        try:
+            result = await type(connection).wait(connection, *args, **kwargs)
+        finally:
+            self._note(connection)
+        if was_in_failed_block:
+            _require_noticed(connection)
+        return result
 
     def _note(self, connection: Any) -> None:
         if connection.pgconn.transaction_status in _NO_TRANSACTION:
@@ -191,3 +249,12 @@ class _Watch:
             vars(connection).pop("commit", None)
             while self.callbacks:
                 self.callbacks.pop()()
+
+
+def _require_noticed(connection: Any) -> None:
+    """Raises if the outermost block of an aborted transaction has ended without an exception.
+
+    The application would otherwise assume a commit.
+    """
+    if not connection._num_transactions and sys.exc_info()[1] is None:
+        raise InFailedSqlTransaction(ABORTED)

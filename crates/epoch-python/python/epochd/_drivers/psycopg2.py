@@ -11,7 +11,7 @@ import psycopg2
 from psycopg2 import extensions
 
 from .._supported import require_parts, unsupported
-from .base import PLACEHOLDER, Driver, HasFailed, IsOpen, Row, Values
+from .base import Driver, HasFailed, IsOpen, Result, Row, Statement, Values, execute_on, pyformat
 
 _NO_TRANSACTION = (extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STATUS_UNKNOWN)
 
@@ -24,12 +24,15 @@ class Psycopg2(Driver):
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
         # Use a plain cursor, whatever cursor factory the application has set.
         with extensions.cursor(self._connection) as cursor:
-            cursor.execute(PLACEHOLDER.sub(r"%(\1)s", sql), values)
+            cursor.execute(pyformat(sql), values)
             return cursor.fetchone() if cursor.description else None
 
     async def run(self, sql: str, values: Values | None = None) -> int:
         await self.row(sql, values)
         return 0
+
+    async def execute(self, statement: Statement) -> Result:
+        return execute_on(self._connection.cursor(), statement)
 
     async def interpolator(self) -> Any:
         return self._connection

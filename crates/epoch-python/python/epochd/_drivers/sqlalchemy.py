@@ -13,7 +13,7 @@ import sqlalchemy
 from .._errors import ABORTED, UsageError
 from .._supported import other_references, require_parts
 from . import driver_for
-from .base import Driver, HasFailed, IsOpen, Row, Values, Veto
+from .base import Driver, HasFailed, IsOpen, Result, Row, Statement, Values, Veto
 from .errors import TRANSACTION_FAILED, is_aborted
 from .sqlite3 import sqlite_autocommits
 
@@ -51,6 +51,16 @@ class SqlAlchemy(Driver):
 
     async def run(self, sql: str, values: Values | None = None) -> int:
         return int((await self._execute(sql, values)).rowcount)
+
+    async def execute(self, statement: Statement) -> Result:
+        sql, params = statement
+        query = sqlalchemy.text(sql) if isinstance(sql, str) else sql
+        # A session could otherwise choose an engine on which nothing was admitted.
+        options = {"bind_arguments": {"bind": self._bind}} if self._is_session else {}
+        result = await self.done(self._given.execute(query, params, **options))
+        # The result of an ORM query has neither attribute.
+        rows = result.all() if getattr(result, "returns_rows", True) else []
+        return Result.of(getattr(result, "rowcount", 0), rows)
 
     async def in_transaction(self) -> bool:
         return bool(self._given.in_transaction())
@@ -155,7 +165,7 @@ class SqlAlchemy(Driver):
         if not self._given.in_transaction():
             # Begin the transaction now, as the next statement would. On SQLite, an event listener
             # of the application may send the real BEGIN at this point.
-            await self._done(self._given.begin())
+            await self.done(self._given.begin())
         pooled = await self._pooled()
         if self.is_sqlite:
             return sqlite_autocommits(pooled.driver_connection)
@@ -163,7 +173,7 @@ class SqlAlchemy(Driver):
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
-        async with self._entered(self._given.begin()):
+        async with self.entered(self._given.begin()):
             if await self.autocommits():
                 raise UsageError(
                     "with isolation_level AUTOCOMMIT, SQLAlchemy begins no transaction; use a "
@@ -182,7 +192,7 @@ class SqlAlchemy(Driver):
 
     async def flush(self) -> None:
         if self._is_session:
-            await self._done(self._given.flush())
+            await self.done(self._given.flush())
 
     def _owner(self) -> Any:
         return self._given
@@ -190,8 +200,8 @@ class SqlAlchemy(Driver):
     async def _execute(self, sql: str, values: Values | None) -> Any:
         connection = await self._connection()
         if self.is_sqlite:
-            return await self._done(connection.exec_driver_sql(sql, dict(values or {})))
-        return await self._done(connection.execute(sqlalchemy.text(sql), values))
+            return await self.done(connection.exec_driver_sql(sql, dict(values or {})))
+        return await self.done(connection.execute(sqlalchemy.text(sql), values))
 
     async def _connection(self) -> Any:
         """Returns the connection on which the guard's statements run.
@@ -200,7 +210,7 @@ class SqlAlchemy(Driver):
         """
         if not self._is_session:
             return self._given
-        return await self._done(self._given.connection(bind_arguments={"bind": self._bind}))
+        return await self.done(self._given.connection(bind_arguments={"bind": self._bind}))
 
     async def _blocking_connection(self) -> Any:
         connection = await self._connection()

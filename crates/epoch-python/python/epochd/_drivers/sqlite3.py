@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, closing
 from typing import Any
 
 from .._supported import other_references
-from .base import Driver, IsOpen, Row, Values
+from .base import Driver, IsOpen, Result, Row, Statement, Values, execute_on
 
 #: The ids of the connections that are inside `Sqlite3.transaction`. A nested block is refused,
 #: because its end would commit the outer block's transaction.
@@ -35,6 +35,9 @@ class Sqlite3(Driver):
     async def run(self, sql: str, values: Values | None = None) -> int:
         with closing(self._connection.cursor()) as cursor:
             return cursor.execute(sql, values or {}).rowcount
+
+    async def execute(self, statement: Statement) -> Result:
+        return execute_on(self._connection.cursor(), statement)
 
     async def in_transaction(self) -> bool:
         return self._connection.in_transaction

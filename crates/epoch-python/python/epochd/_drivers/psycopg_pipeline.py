@@ -1,0 +1,123 @@
+"""Sends a whole transaction in one round trip, with psycopg 3's pipeline mode.
+
+Invariant: the COMMIT is explicit, and is queued last. The end of a pipeline would commit an
+implicit transaction even if the application's statement was never sent, for example because of a
+bad parameter. An intent would then be recorded without its write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, ExitStack, suppress
+from typing import Any
+
+import psycopg
+from psycopg.rows import tuple_row
+
+from .._errors import ABORTED, UsageError
+from .base import Driver, NotAdmitted, Result, Row, Statement, Values, pyformat
+from .errors import is_disconnect
+
+
+class Pipeline:
+    """One call of `Driver.pipeline`."""
+
+    def __init__(self, driver: Driver, connection: Any, prepare: bool | None) -> None:
+        self._driver = driver
+        self._connection = connection
+        self._prepare = prepare
+        self._control = plain_cursor(driver, connection)
+        self._admission = plain_cursor(driver, connection)
+        self._write = connection.cursor()
+
+    async def run(
+        self,
+        admission: Sequence[tuple[str, Values]],
+        statement: Statement,
+        committing: AbstractContextManager[None],
+    ) -> tuple[Row, Result]:
+        connection, done = self._connection, self._driver.done
+        was_manual = not connection.autocommit
+        try:
+            # Without autocommit, psycopg would send its own BEGIN, and wait for the answer.
+            if was_manual:
+                await done(connection.set_autocommit(True))
+            await self._exchange(admission, statement, committing)
+        except BaseException as error:
+            await self._driver.shielded(self._roll_back())
+            is_answer = isinstance(error, psycopg.Error) and error.sqlstate
+            has_not_run = self._admission.pgresult is None or _is_syntax_error(error)
+            if is_answer and has_not_run and not is_disconnect(error):
+                raise NotAdmitted from error
+            raise
+        finally:
+            # This fails only on a broken connection.
+            with suppress(psycopg.Error):
+                if was_manual:
+                    await done(connection.set_autocommit(False))
+        return await done(self._admission.fetchone()), await result_of(self._driver, self._write)
+
+    async def _exchange(
+        self,
+        admission: Sequence[tuple[str, Values]],
+        statement: Statement,
+        committing: AbstractContextManager[None],
+    ) -> None:
+        done = self._driver.done
+        cursors = [self._control] * (len(admission) - 1) + [self._admission]
+        # Any `execute` may raise an earlier statement's error, and the pipeline's end then raises
+        # another. Catch the first error inside, because psycopg would log the second as a warning.
+        errors: list[Exception] = []
+        with ExitStack() as until_answered:
+            try:
+                async with self._driver.entered(self._connection.pipeline()):
+                    try:
+                        await done(self._control.execute(self._begin(), prepare=False))
+                        for cursor, (sql, values) in zip(cursors, admission):
+                            await done(cursor.execute(pyformat(sql), values, prepare=self._prepare))
+                        await done(self._write.execute(*statement))
+                        until_answered.enter_context(committing)
+                        await done(self._control.execute("COMMIT", prepare=False))
+                    except Exception as error:
+                        errors.append(error)
+            except Exception as error:
+                errors.append(error)
+            if errors:
+                raise errors[0]
+            # Another task that uses this connection can abort the transaction, and get the error.
+            if self._control.statusmessage != "COMMIT":
+                raise UsageError(ABORTED)
+
+    def _begin(self) -> str:
+        """Returns the BEGIN that psycopg would send for this connection."""
+        connection, words = self._connection, ["BEGIN"]
+        if connection.isolation_level is not None:
+            words += ["ISOLATION LEVEL", connection.isolation_level.name.replace("_", " ")]
+        if connection.read_only is not None:
+            words.append("READ ONLY" if connection.read_only else "READ WRITE")
+        return " ".join(words)
+
+    async def _roll_back(self) -> None:
+        # A lost connection has rolled back already, and the original error gives the cause.
+        with suppress(psycopg.Error):
+            await self._driver.done(self._connection.rollback())
+
+
+def plain_cursor(driver: Driver, connection: Any) -> Any:
+    """Returns a cursor that ignores the application's cursor and row factories."""
+    kind: Any = psycopg.AsyncCursor if driver.is_async else psycopg.Cursor
+    return kind(connection, row_factory=tuple_row)
+
+
+def has_rows(cursor: Any) -> bool:
+    # `description` would tell the same, but builds an object for each column.
+    return cursor.rownumber is not None
+
+
+async def result_of(driver: Driver, cursor: Any) -> Result:
+    rows = await driver.done(cursor.fetchall()) if has_rows(cursor) else []
+    return Result.of(cursor.rowcount, rows)
+
+
+def _is_syntax_error(error: BaseException) -> bool:
+    return isinstance(error, psycopg.errors.SyntaxError)

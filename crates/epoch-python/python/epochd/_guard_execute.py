@@ -1,0 +1,109 @@
+"""`Grant.execute`: a guarded write of one statement, in one round trip if the driver can pipeline.
+
+Invariant: the pipeline's admission raises in SQL unless the guard admits a new write. So the
+application's statement never runs after a refusal or on a replay, even on an unprotected table. The
+write then takes the path of `Guard.transaction`, which alone handles keys, challenges, replays and
+the record of refusals.
+
+The admission and the write stay two statements. A single statement would take its snapshot before
+the fence is locked, and could miss the previous holder's last commit. It would also have the
+certificate as a parameter, which the server logs if the write is slow.
+"""
+
+from __future__ import annotations
+
+import functools
+
+from ._drivers import NotAdmitted, Statement, diagnose
+from ._guard import Guard
+from ._guard_postgres import (
+    ADMIT,
+    CAUSES,
+    CERTIFICATE,
+    CERTIFICATE_AS_SET,
+    STORE_CERTIFICATE,
+    VERSION,
+    admit_values,
+)
+from ._transactions import Admitted
+from ._write import Executed, Write
+
+_SYNTAX_ERROR = "42601"
+
+
+async def execute(guard: Guard, write: Write, statement: Statement) -> Executed:
+    if await _can_pipeline(guard) and (executed := await _pipeline(guard, write, statement)):
+        return executed
+    async with guard.transaction(write) as admission:
+        if admission.replayed:
+            return Executed(True, admission.revision, admission.outcome)
+        result = await guard.driver.execute(statement)
+    return Executed(False, admission.revision, None, *result)
+
+
+async def _can_pipeline(guard: Guard) -> bool:
+    """Whether the write needs nothing of this process between its admission and its commit.
+
+    A step must ask the cluster for a higher attempt, and an attempt that its job system gives up
+    must roll back. A wait for one of the grant's open transactions must be bounded (`_fence_wait`).
+    """
+    lease = guard.lease
+    return (
+        guard.driver.can_pipeline()
+        and await guard.driver.route() in lease.cluster.routes_at_once
+        and not lease.is_step
+        and not (lease.attempt and lease.attempt.limit)
+        and not lease.transactions.any_interactive()
+    )
+
+
+async def _pipeline(guard: Guard, write: Write, statement: Statement) -> Executed | None:
+    """Returns None if nothing is stored, and the write must take `Guard.transaction`."""
+    driver, lease = guard.driver, guard.lease
+    route, connection_id = await driver.route(), await driver.connection_id()
+    # Keep the scope until the commit, even if another thread ends the grant's block.
+    admitted = Admitted(connection_id, None, lambda: True, is_block=True)
+    lease.transactions.add(admitted)
+    try:
+        if lease.loss() is not None:
+            return None
+        has_rivals = lease.transactions.apart_from(connection_id).any_open()
+        is_first = not lease.routes and not has_rivals
+        may_wait = not is_first and (has_rivals or route not in lease.routes)
+        values = {**admit_values(write), "certificate": guard.certificate}
+        queries = _admission(lease.cluster.schema, is_first, may_wait)
+        committing = lease.commits.committing(guard.is_stored)
+        with guard.explaining_disconnect():
+            (revision,), result = await driver.pipeline(
+                [(query, values) for query in queries], statement, committing
+            )
+    except NotAdmitted as stop:
+        error = stop.__cause__
+        assert error is not None
+        state = diagnose(error)[0]
+        # A pipeline reports a text with several statements as a syntax error.
+        if state.startswith("ZE") or state in CAUSES or state == _SYNTAX_ERROR:
+            return None
+        raise error from None
+    finally:
+        admitted.end()
+        lease.on_transaction_end()
+    lease.routes.add(route)
+    return Executed(False, revision, None, *result)
+
+
+@functools.cache
+def _admission(schema: str, is_first: bool, may_wait: bool) -> tuple[str, ...]:
+    """Returns the queries that admit a write. The last one returns the revision, or raises.
+
+    As in `PostgresGuard._query`, a query that may wait does not have the certificate.
+    """
+    function = "admit_at_once" if is_first else "admit"
+    arguments = ADMIT.replace(CERTIFICATE, CERTIFICATE_AS_SET) if may_wait else ADMIT
+    admit = f"""SELECT coalesce(
+        (SELECT revision FROM {schema}.{function}{arguments}
+            WHERE {schema}.require_version({VERSION}) AND NOT replayed),
+        CAST(CAST({schema}.refuse('NOT_READY', 'pipeline',
+            'this write is a replay, or needs more than one round trip',
+            'nothing, because the client continues in a new transaction') AS text) AS bigint))"""
+    return (STORE_CERTIFICATE, admit) if may_wait else (admit,)
