@@ -8,7 +8,7 @@ import { endingOf, requireAnswers } from './ending.js';
 import { GrantLost, UsageError } from './errors.js';
 import type { Hold } from './hold.js';
 import * as postgres from './postgres/index.js';
-import type { Admission, Database, Transaction, TransactionOf, TransactionOptions } from './postgres/index.js';
+import type { Admission, Database, Executed, Transaction, TransactionOf, TransactionOptions } from './postgres/index.js';
 import { changeRecord, readRecord } from './records.js';
 import type { PutRecordOptions, RecordChange, RecordOptions, ScopeRecord } from './records.js';
 import { text } from './values.js';
@@ -164,6 +164,22 @@ export class Grant {
   transaction<D extends Database, T>(db: D, ...rest: [Work<D, T>] | [TransactionOptions, Work<D, T>]): Promise<T> {
     const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
     return this.#watch(postgres.transaction(this.#hold, db, options, work));
+  }
+
+  /**
+   * Admits, runs one statement and commits, like a `transaction` around the statement. `sql` has the placeholders
+   * `$1`, `$2` and so on. On a replay, the statement does not run.
+   *
+   * On a pool of pg or of postgres.js 4, this usually takes one round trip. If the connection breaks, the write may
+   * be stored, and is never sent again. With an `intent`, you can safely repeat it.
+   */
+  execute<Row = Record<string, unknown>>(
+    db: Database,
+    sql: string,
+    params: readonly unknown[] = [],
+    options: TransactionOptions = {},
+  ): Promise<Executed<Row>> {
+    return this.#watch(postgres.execute(this.#hold, db, { sql, params }, options) as Promise<Executed<Row>>);
   }
 
   /** Stores the `outcome` that a replay of `intent` returns. Call it in the transaction that admitted the intent. */

@@ -59,7 +59,7 @@ export {
 export { Grant } from './grant.js';
 export type { ConnectOptions, Fetch, GrantOptions, ResumeOptions } from './options.js';
 export { kyselyDialect } from './postgres/index.js';
-export type { Admission, Database, Transaction, TransactionOptions, WriteOptions } from './postgres/index.js';
+export type { Admission, Database, Executed, Transaction, TransactionOptions, WriteOptions } from './postgres/index.js';
 export type { PutRecordOptions, RecordChange, RecordInfo, RecordOptions, ScopeRecord } from './records.js';
 export { scope, type ScopeValue } from './scope.js';
 export type { Duration } from './values.js';

@@ -39,6 +39,11 @@ export function isDisconnect(error: unknown): boolean {
   return false;
 }
 
+/** Whether the error is the server's answer to a statement, which proves that its transaction is not stored. */
+export function isRolledBack(error: unknown): boolean {
+  return 'severity' in Object(error) && !isDisconnect(error);
+}
+
 /** Turns the error of a call to the guard into one of the package's errors. Other errors are returned unchanged. */
 export function translated(error: unknown, schema: string): unknown {
   const state = sqlState(error);

@@ -4,7 +4,7 @@ import { Buffer } from 'node:buffer';
 import process from 'node:process';
 import { EpochError, GrantLost, NotReady, Refused, Unavailable, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
-import type { Query } from './drivers/driver.js';
+import type { Batch, Query } from './drivers/driver.js';
 import { redact, translated } from './failures.js';
 import type { Admission } from './types.js';
 import type { Write } from './write.js';
@@ -57,6 +57,32 @@ interface Installed {
 const schemasAtOnce = new WeakMap<object, Set<string>>();
 /** The grants that have already called a guard. */
 const presented = new WeakSet<Lease>();
+
+/**
+ * Returns the query that admits the write of a batch, or undefined if the guard is not known to have the function.
+ * The query never waits long. It gives the revision as text, and fails on a replay or if it needs anything more.
+ */
+export function admissionAtOnce(lease: Lease, route: object, write: Write): Batch['admission'] | undefined {
+  const schema = `"${lease.guardSchema}"`;
+  if (!schemasAtOnce.get(route)?.has(schema)) return undefined;
+  const { rest, values } = admitCall(write);
+  const sql = `SELECT coalesce(
+    (SELECT revision::text FROM ${schema}.admit_at_once($5::text, $1::text${rest})
+      WHERE ${schema}.require_version(${VERSION}) AND NOT replayed),
+    ${schema}.refuse('NOT_READY', 'pipeline', 'this write is a replay, or needs more than one round trip',
+      'nothing, because the client continues in a new transaction')::text)`;
+  return { sql, values: [write.scope, ...values, lease.certificate()] };
+}
+
+function admitCall(write: Write): Call {
+  return {
+    name: 'admit',
+    columns: "replayed, revision, pg_catalog.encode(outcome, 'hex')",
+    rest: `, intent => $2::text, expected_revision => $3::text::bigint,
+      payload_sha256 => pg_catalog.decode($4::text, 'hex')`,
+    values: [write.intent ?? null, write.expectedRevision?.toString() ?? null, write.digest ?? null],
+  };
+}
 
 /** Identifies a transaction, regardless of the pool, driver or address through which it was reached. */
 export interface TransactionIdentity {
@@ -111,13 +137,7 @@ export class Guard {
   }
 
   async admit(write: Write): Promise<Admission> {
-    const row = await this.#decide(write, {
-      name: 'admit',
-      columns: "replayed, revision, pg_catalog.encode(outcome, 'hex')",
-      rest: `, intent => $2::text, expected_revision => $3::text::bigint,
-        payload_sha256 => pg_catalog.decode($4::text, 'hex')`,
-      values: [write.intent ?? null, write.expectedRevision?.toString() ?? null, write.digest ?? null],
-    });
+    const row = await this.#decide(write, admitCall(write));
     // Ask while the fence is locked. A higher attempt that begins later is then admitted only after this
     // transaction has ended.
     await this.#lease.confirmStep?.().catch((error: unknown) => {

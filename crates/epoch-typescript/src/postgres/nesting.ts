@@ -56,6 +56,11 @@ export function addAdmitted(transaction: Admitted): void {
   void watch.ended.then(() => open.delete(watch));
 }
 
+/** Whether a call could have to wait for a transaction that runs the caller's code: for its lock or its connection. */
+export function mayNest(lease: Lease): boolean {
+  return Boolean(admitted.get(lease)?.size) || openBlocks().length > 0;
+}
+
 function isOpen({ lease, watch }: Admitted): boolean {
   return admitted.get(lease)?.has(watch) ?? false;
 }

@@ -2,7 +2,7 @@
 
 import { EpochError, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
-import { checkOptions, kindOf } from '../values.js';
+import { kindOf } from '../values.js';
 import { type Driver, findConnection, type Query, unsupported } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { Loan } from './drivers/loan.js';
@@ -12,9 +12,8 @@ import { Guard, type TransactionIdentity } from './guard.js';
 import { FenceWait, runInside } from './nesting.js';
 import type { Admission, Database, TransactionOf, TransactionOptions } from './types.js';
 import { Watch } from './watch.js';
-import { checkWrite, WRITE_OPTIONS } from './write.js';
+import { checkTransaction } from './write.js';
 
-const ISOLATION_LEVELS = ['read committed', 'repeatable read', 'serializable'];
 const IN_FAILED_TRANSACTION = '25P02';
 
 export async function transaction<D extends Database, T>(
@@ -23,13 +22,8 @@ export async function transaction<D extends Database, T>(
   options: TransactionOptions,
   work: (tx: TransactionOf<D>, admission: Admission) => T | Promise<T>,
 ): Promise<T> {
-  checkOptions('transaction', options, [...WRITE_OPTIONS, 'isolationLevel']);
+  const [write, level] = checkTransaction('transaction', lease, options);
   if (typeof work !== 'function') throw new UsageError(`transaction takes a function last, not ${kindOf(work)}`);
-  const write = checkWrite(lease, options);
-  const level = options.isolationLevel;
-  if (level !== undefined && !ISOLATION_LEVELS.includes(level)) {
-    throw new UsageError(`isolationLevel is ${JSON.stringify(level)}; give one of: ${ISOLATION_LEVELS.join(', ')}`);
-  }
   const { admitExample } = driverFor(db);
   if (admitExample) throw cannotLend(admitExample);
   const loan = new Loan(lease.dismissal);
@@ -66,7 +60,7 @@ export function advance(lease: Lease, db: Database, scope = lease.scope): Promis
   });
 }
 
-async function inNewTransaction<T>(
+export async function inNewTransaction<T>(
   lease: Lease,
   db: Database,
   wait: FenceWait,
@@ -84,21 +78,26 @@ async function inNewTransaction<T>(
   try {
     return await ended;
   } catch (error) {
-    if (!isDisconnect(error)) throw error;
-    // The disconnect may mean that the grant is lost: a successor terminates a stalled holder's connection,
-    // possibly before that holder knows of its loss. So check the grant with the cluster.
-    if (!lease.loss()) await lease.certify().catch(() => undefined);
-    const loss = lease.realLoss();
-    if (!loss) throw error;
-    if (!stage.isCommitting) throw new GrantLost(loss.message, loss.detail, { cause: error });
-    const message =
-      `the connection broke during the COMMIT, and the grant of ${JSON.stringify(lease.scope)} at epoch ` +
-      `${lease.epoch} is lost; the transaction may be stored, so check before you repeat it`;
-    throw new GrantLost(message, { ...loss.detail, message, in_doubt: 1 }, { cause: error });
+    throw await explainDisconnect(lease, error, stage.isCommitting);
   }
 }
 
-async function callFirst<T>(
+/** Returns `GrantLost` if `error` is a lost connection and the grant is lost too. Otherwise returns `error`. */
+export async function explainDisconnect(lease: Lease, error: unknown, isCommitting: boolean): Promise<unknown> {
+  if (!isDisconnect(error)) return error;
+  // The disconnect may mean that the grant is lost: a successor terminates a stalled holder's connection,
+  // possibly before that holder knows of its loss. So check the grant with the cluster.
+  if (!lease.loss()) await lease.certify().catch(() => undefined);
+  const loss = lease.realLoss();
+  if (!loss) return error;
+  if (!isCommitting) return new GrantLost(loss.message, loss.detail, { cause: error });
+  const message =
+    `the connection broke during the COMMIT, and the grant of ${JSON.stringify(lease.scope)} at epoch ` +
+    `${lease.epoch} is lost; the transaction may be stored, so check before you repeat it`;
+  return new GrantLost(message, { ...loss.detail, message, in_doubt: 1 }, { cause: error });
+}
+
+export async function callFirst<T>(
   lease: Lease,
   db: Database,
   query: Query,

@@ -10,6 +10,14 @@ export interface Admission {
   readonly outcome: Uint8Array | undefined;
 }
 
+/** The result of `grant.execute`. On a replay the statement did not run, and has no rows. */
+export interface Executed<Row = Record<string, unknown>> extends Admission {
+  /** How many rows the statement changed or returned. */
+  readonly rowCount: number;
+  /** The rows of a `RETURNING` clause or a `SELECT`, as pg or postgres.js parses them. */
+  readonly rows: Row[];
+}
+
 export interface WriteOptions {
   /** Names the action, so that a retry is a replay and has no second effect. */
   intent?: string | undefined;
@@ -51,8 +59,8 @@ export type Transaction =
   | { readonly sequelize: With<'getDialect'>; readonly transaction: With<'afterCommit'> };
 
 /**
- * A pool or a connection of pg or postgres.js, or a database of Kysely or Drizzle. A barrier also accepts an
- * instance of Knex or Sequelize, or a data source of TypeORM.
+ * A pool or a connection of pg or postgres.js, or a database of Kysely or Drizzle. A barrier and
+ * `grant.execute` also accept an instance of Knex or Sequelize, or a data source of TypeORM.
  *
  * Make a Kysely instance with `kyselyDialect`. Passing any other Kysely instance is deprecated.
  */

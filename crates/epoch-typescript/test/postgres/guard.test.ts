@@ -16,8 +16,8 @@ const ignore = () => undefined;
 
 test("the manual's examples run", async () => {
   const { stdout } = await run(process.execPath, ['test/postgres/manual.js'], { env });
-  assert.equal(stdout, 'signed\nsigned\n');
-  assert.deepEqual(await admin("SELECT body FROM report WHERE id = 'note'"), ['by Drizzle, signed by Ada']);
+  assert.equal(stdout, 'signed\nsigned\nfalse 1\n');
+  assert.deepEqual(await admin("SELECT body FROM report WHERE id = 'note'"), ['by Drizzle, signed by Ada.']);
 });
 
 test('a grant that has ended writes nothing, even where the guard would admit it', async (t) => {

@@ -49,6 +49,10 @@ await client.withGrant(`reports/${id}`, { wait: '30s', barriers: [pool] }, async
     });
     console.log(outcome);
   }
+
+  const append = 'UPDATE report SET body = body || $2 WHERE id = $1';
+  const { replayed, rowCount } = await g.execute(pool, append, [id, '.'], { intent: 'full-stop' });
+  console.log(replayed, rowCount);
 });
 
 await Promise.all([client.close(), pool.end(), sql.end()]);

@@ -17,6 +17,9 @@ interface Ready {
   programs: string;
 }
 
+/** Makes the server keep the text of every statement, for a database that creates the extension. */
+const STATISTICS = ['--set=shared_preload_libraries=pg_stat_statements', '--set=pg_stat_statements.track=all'];
+
 export class Server {
   readonly #launcher: ChildProcessByStdio<Writable, Readable, null>;
   readonly #lines: AsyncIterator<string>;
@@ -26,7 +29,7 @@ export class Server {
   private constructor(flags: string[], variables: Record<string, string>) {
     // Debian installs PgBouncer in /usr/sbin.
     const env = { ...process.env, ...variables, PATH: `${process.env.PATH ?? ''}:/usr/sbin` };
-    const args = ['--superuser=admin', '--tcp', ...flags];
+    const args = ['--superuser=admin', '--tcp', ...STATISTICS, ...flags];
     this.#launcher = spawn(setting('LAUNCH_POSTGRES_BIN'), args, { env, stdio: ['pipe', 'pipe', 'inherit'] });
     this.#lines = createInterface(this.#launcher.stdout)[Symbol.asyncIterator]();
   }

@@ -13,6 +13,30 @@ export const SUPPORTED =
  */
 export type Query = (sql: string, values?: (string | null)[]) => Promise<string | undefined>;
 
+/** One of the caller's statements. */
+export interface Statement {
+  sql: string;
+  params: readonly unknown[];
+}
+
+/** What a `Statement` has changed or returned. */
+export interface Result {
+  rowCount: number;
+  rows: unknown[];
+}
+
+/** The guard's query and the caller's statement, which go out together as one implicit transaction. */
+export interface Batch {
+  /** A query as for `Query`. It fails unless the guard admits the write. */
+  admission: { sql: string; values: (string | null)[] };
+  statement: Statement;
+  /** Called once the batch has its connection. If it returns false or throws, nothing is sent. */
+  begin: () => boolean;
+}
+
+/** How a batch has ended: with the first column of the admission's row, or with an error. */
+export type BatchEnd = { admitted: string; result: Result } | { error: unknown; wasAdmitted: boolean };
+
 /** Adapts one object that the caller passed: a pool, a connection or a transaction. */
 export interface Driver {
   /** Whether two statements may run on different connections. */
@@ -21,6 +45,10 @@ export interface Driver {
   readonly admitExample?: string;
   /** Queues the statement at once, ahead of the caller's next one. */
   readonly query: Query;
+  /** Runs the caller's statement in the transaction in which `query` has run. */
+  execute(statement: Statement): Promise<Result>;
+  /** Sends a batch in one round trip, if this is a pool that can. Resolves to undefined if nothing was sent. */
+  readonly batch?: (batch: Batch) => Promise<BatchEnd | undefined>;
   /** The connection that `query` has used, unless this version of the driver hides it. */
   connection(): Connection | undefined;
   /** Runs `work` in a new outermost transaction, and commits if `work` returns. */

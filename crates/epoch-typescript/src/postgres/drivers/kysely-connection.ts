@@ -14,7 +14,7 @@ export interface KyselyConnection {
 export interface KyselyAccess {
   connection: KyselyConnection;
   /** Runs a statement of the guard. Kysely's log does not see a statement that has parameters. */
-  execute(query: KyselyQuery): Promise<{ rows: object[] }>;
+  execute(query: KyselyQuery): Promise<{ rows: object[]; numAffectedRows?: bigint }>;
 }
 
 /** Waits for its turn in a Kysely transaction's queue, and calls `use`. Later statements wait for `use`. */

@@ -31,6 +31,10 @@ export function kysely(db: Kysely): Driver {
       // queue may be waiting for these statements, so queueing them behind it would deadlock.
       return used ? run(used) : withAccess(run);
     },
+    async execute({ sql, params }) {
+      const { rows, numAffectedRows } = await withAccess((access) => access.execute(rawQuery(sql, [...params])));
+      return { rowCount: rows.length || Number(numAffectedRows ?? 0), rows };
+    },
     connection: () => used && { identity: used.connection, observe: observe.bind(undefined, used.connection) },
     async transaction(work) {
       if (db.isTransaction) throw inTransactionAlready();

@@ -32,15 +32,18 @@ export function ormTransaction(orm: Orm, reach: Reach): Driver {
         return below.query(sql, values);
       });
     },
+    execute: (statement) => below?.execute(statement) ?? Promise.reject(unsupported(orm.name)),
     connection: () => below?.connection(),
   };
 }
 
 export function ormPool({ example }: Orm, transaction: Driver['transaction']): Driver {
+  const refuse = () => Promise.reject(notATransaction('this is a pool or a database', example));
   return {
     isPool: true,
     admitExample: example,
-    query: () => Promise.reject(notATransaction('this is a pool or a database', example)),
+    query: refuse,
+    execute: refuse,
     connection: () => undefined,
     transaction,
     lend: () => Promise.reject(cannotLend(example)),

@@ -2,9 +2,11 @@
 
 import type { EventEmitter } from 'node:events';
 import { viewOf } from '../../view.js';
+import { isRolledBack } from '../failures.js';
 import { firstColumn, hasMethods, plainTransaction, replaceMethod, unsupported, whileIdle } from './driver.js';
 import type { Driver, Observer, Query } from './driver.js';
 import { type Loan, ORIGINAL, refuseRelease } from './loan.js';
+import { type PgResult, resultOf, sendBatch } from './pg-batch.js';
 
 export interface PgClient extends EventEmitter {
   query: (...values: unknown[]) => unknown;
@@ -32,6 +34,7 @@ export function pgClient(client: PgClient): Driver {
   return {
     isPool: false,
     query,
+    execute: async ({ sql, params }) => resultOf((await client.query(sql, params)) as PgResult | PgResult[]),
     connection: () => ({ identity: client, observe: (observer) => observe(client, observer) }),
     transaction: (work) => whileIdle(client, query, () => plainTransaction(query, () => work(client))),
     lend: (loan, block) => loan.during(() => block(handleOf(client, loan))),
@@ -42,10 +45,23 @@ export function pgPool(pool: PgPool): Driver {
   return {
     isPool: true,
     query: queryOn(pool),
+    async batch(batch) {
+      const client = await pool.connect();
+      let isBroken = true;
+      try {
+        catchErrorEvents(client);
+        const end = await sendBatch(client, batch);
+        isBroken = end !== undefined && 'error' in end && !isRolledBack(end.error);
+        return end;
+      } finally {
+        client.release(isBroken);
+      }
+    },
     connection: () => undefined,
-    // `lend` is called on a pool only if Drizzle failed to recognise the object as a pool, and treated it as a
-    // single connection.
+    // `lend` and `execute` are called on a pool only if Drizzle failed to recognise the object as a pool, and treated
+    // it as a single connection.
     lend: () => Promise.reject(unsupported('the pool')),
+    execute: () => Promise.reject(unsupported('the pool')),
     async transaction(work) {
       const client = await pool.connect();
       let isBroken = false;

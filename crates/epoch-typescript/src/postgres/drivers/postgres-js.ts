@@ -1,6 +1,8 @@
 // The adapter for postgres.js 3 and 4. Neither has a hook for a transaction's end, so `observe` uses their internals.
 
 import {
+  type Batch,
+  type BatchEnd,
   type Connection,
   type Driver,
   firstColumn,
@@ -10,6 +12,7 @@ import {
   plainTransaction,
   type Query,
   replaceMethod,
+  type Result,
   unsupported,
   whileIdle,
 } from './driver.js';
@@ -19,9 +22,18 @@ import { lendSql } from './postgres-js-handle.js';
 export interface Sql {
   unsafe(sql: string, values: unknown[], options: object): Statement;
   begin<T>(work: (tx: Sql) => Promise<T>): Promise<T>;
+  reserve(): Promise<Reserved4>;
 }
 
-interface Statement extends Promise<object[]>, Statement3 {
+/** A reserved connection of version 4. Version 3 has no `batch`. */
+interface Reserved4 extends Sql {
+  batch(statements: Statement[]): Promise<[Rows, Rows]>;
+  release(): void;
+}
+
+type Rows = object[] & { count?: number | null };
+
+interface Statement extends Promise<Rows>, Statement3 {
   raw(): Statement;
   execute(): Statement;
   strings: string[];
@@ -68,6 +80,12 @@ export function postgresJs(sql: Sql): Driver {
   return {
     isPool,
     query,
+    execute: async ({ sql: text, params }) => resultOf(await sql.unsafe(text, [...params], {})),
+    async batch(batch) {
+      if (!isPool || !hasMethods(sql, 'batch')) return undefined;
+      const reserved = await sql.reserve();
+      return sendBatch(reserved, batch).finally(() => reserved.release());
+    },
     connection: () => connection,
     async transaction(work) {
       if (isPool) return sql.begin(work);
@@ -76,6 +94,25 @@ export function postgresJs(sql: Sql): Driver {
     },
     lend: (loan, block) => lendSql(sql, loan, block),
   };
+}
+
+async function sendBatch(sql: Reserved4, batch: Batch): Promise<BatchEnd | undefined> {
+  if (!batch.begin()) return undefined;
+  const { admission, statement } = batch;
+  // A statement with parameters takes a round trip more unless it is prepared. The pool's `prepare: false` still wins.
+  const query = (text: string, values: readonly unknown[]) =>
+    sql.unsafe(text, [...values], { simple: false, prepare: values.length > 0 });
+  try {
+    const queries = [query(admission.sql, admission.values).raw(), query(statement.sql, statement.params)];
+    const [admitted, rows] = await sql.batch(queries);
+    return { admitted: String(firstColumn(admitted)), result: resultOf(rows) };
+  } catch (error) {
+    return { error, wasAdmitted: (Object(error) as { index?: number }).index !== 0 };
+  }
+}
+
+function resultOf(rows: Rows): Result {
+  return { rowCount: rows.count ?? rows.length, rows: [...rows] };
 }
 
 function observe3(connection: Connection3<Statement>, observer: Observer): () => void {
