@@ -14,6 +14,7 @@ from typing import Any
 
 import psycopg
 import pytest
+import report_worker
 from databases import Database, done, entered, insert
 from psycopg.rows import dict_row
 from support import PATIENCE, former_grant, holder_of, in_event_loop, revoke, until
@@ -219,6 +220,14 @@ async def test_a_statement_that_fails_or_is_never_sent_leaves_no_intent_and_no_d
         assert not db.connection.autocommit
     assert (result.replayed, g.committed, g.in_doubt) == (False, 1, 0)
     assert caplog.messages == []
+
+
+def test_the_example_appends_once(
+    client: epochd.Client, db: Db, scope: str, report_id: str
+) -> None:
+    with client.grant(scope) as g:
+        g.execute(db, INSERT, [report_id, "text"])
+        assert [report_worker.append(g, db, report_id, ".", "job") for _ in "ab"] == [True, False]
 
 
 def test_the_connections_isolation_level_applies(client: epochd.Client, db: Db, scope: str) -> None:

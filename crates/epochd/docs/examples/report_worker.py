@@ -39,6 +39,13 @@ def sign(g: epochd.Grant, db: psycopg.Connection, id: str, name: str) -> bytes |
     return b"signed"
 
 
+def append(g: epochd.Grant, db: psycopg.Connection, id: str, line: str, job_id: str) -> bool:
+    """Appends the line once for each job. Returns whether this call has changed the report."""
+    sql = "UPDATE report SET body = body || %s WHERE id = %s"
+    result = g.execute(db, sql, (line, id), intent=job_id)
+    return result.rowcount == 1
+
+
 @epochd.fenced("reports/{id}", wait="1m")
 async def retract(db: asyncpg.Connection, id: str) -> None:
     async with epochd.current_grant().transaction(db):
