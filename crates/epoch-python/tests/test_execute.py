@@ -37,6 +37,14 @@ async def use_once(client: epochd.Client, connection: Any) -> None:
         await done(g.advance(connection))
 
 
+async def settle(g: epochd.Grant, connection: Any) -> None:
+    """Makes sure that the grant's next write is pipelined, even if the guard challenges the grant.
+
+    The guard does that within `skew` of the server's start.
+    """
+    await done(g.advance(connection))
+
+
 @pytest.fixture
 def db(client: epochd.Client, database_url: str) -> Iterator[Db]:
     with psycopg.connect(database_url) as connection:
@@ -190,7 +198,7 @@ def test_a_write_that_waits_in_the_pipeline_reads_what_it_waited_for(
 def test_the_statement_is_the_drivers_as_it_is(
     client: epochd.Client, db: Db, scope: str, sql: Any, params: Any, rows: list[Any]
 ) -> None:
-    with client.grant(scope) as g:
+    with client.grant(scope, barriers=[db]) as g:
         result = g.execute(db, sql, params)
     assert (result.revision, result.rowcount, result.rows) == (1, len(rows), rows)
 
@@ -212,7 +220,7 @@ async def test_a_statement_that_fails_or_is_never_sent_leaves_no_intent_and_no_d
         ("SELEKT", None, "syntax error"),
     ]
     async with database.connect() as db, client.grant(scope) as g:
-        await use_once(client, db.connection)
+        await settle(g, db.connection)
         for sql, params, words in failures:
             with pytest.raises(psycopg.Error, match=words):
                 await done(g.execute(db.connection, sql, params, intent="one"))
@@ -232,7 +240,7 @@ def test_the_example_appends_once(
 
 def test_the_connections_isolation_level_applies(client: epochd.Client, db: Db, scope: str) -> None:
     db.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
-    with client.grant(scope) as g:
+    with client.grant(scope, barriers=[db]) as g:
         assert g.execute(db, "SHOW transaction_isolation").rows == [("repeatable read",)]
         db.read_only = True
         with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
@@ -280,7 +288,7 @@ def test_the_scope_is_kept_until_the_commit(
     client: epochd.Client, db: Db, gate: Gate, scope: str, report_id: str
 ) -> None:
     with ThreadPoolExecutor() as pool:
-        with client.grant(scope) as g:
+        with client.grant(scope, barriers=[db]) as g:
             write = pool.submit(g.execute, db, insert("gated", report_id, "mine"))
             gate.wait_for_commit()
         holder = holder_of(scope)
@@ -292,7 +300,7 @@ def test_the_scope_is_kept_until_the_commit(
 def test_a_connection_that_breaks_leaves_the_write_in_doubt(
     client: epochd.Client, db: Db, gate: Gate, scope: str, report_id: str
 ) -> None:
-    with client.grant(scope) as g, ThreadPoolExecutor() as pool:
+    with client.grant(scope, barriers=[db]) as g, ThreadPoolExecutor() as pool:
         write = pool.submit(g.execute, db, insert("gated", report_id, "mine"))
         gate.wait_for_commit()
         gate.terminate_commit()
@@ -307,7 +315,7 @@ async def test_a_loss_lets_the_write_finish(
 ) -> None:
     with pytest.raises(epochd.GrantLost, match="that work is stored"):
         async with database.connect() as db, client.grant(scope) as g, losing(gate, g):
-            await use_once(client, db.connection)
+            await settle(g, db.connection)
             await g.execute(db.connection, insert("gated", report_id, "mine"))
             await asyncio.Event().wait()
     assert database.bodies("gated", report_id) == ["mine"]
@@ -319,7 +327,7 @@ async def test_a_write_keeps_other_tasks_off_its_connection_and_can_be_cancelled
     client: epochd.Client, admin: Db, database: Database, gate: Gate, scope: str
 ) -> None:
     async with database.connect() as db, client.grant(scope) as g:
-        await use_once(client, db.connection)
+        await settle(g, db.connection)
         write = asyncio.create_task(g.execute(db.connection, "SELECT pg_advisory_xact_lock(7)"))
         await asyncio.to_thread(gate.wait_for_commit)
         with pytest.raises(epochd.UsageError, match="another task"):
