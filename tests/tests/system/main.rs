@@ -36,6 +36,7 @@ mod layers;
 mod limits;
 mod loss;
 mod loss_stream;
+mod maintenance;
 mod manual;
 mod members;
 mod messages;

@@ -30,6 +30,7 @@ const UNATTENDED: &str = "tests/test_unattended.py";
 const GATEWAY: &str = "tests/gateway";
 const FIXTURE: &str = "tests/fixture";
 pub(crate) const JOBS: &str = "tests/jobs";
+pub(crate) const MAINTENANCE: &str = "tests/maintenance";
 pub(crate) const WORKFLOWS: &str = "tests/workflows";
 
 /// An interpreter that can import `epochd`, and that finds a cluster as `epochctl` does.
@@ -118,10 +119,10 @@ async fn the_package_passes_its_suite() -> Result<()> {
         .env("EPOCHD_TEST_POOLER_URL", pooler.url("app", "python"))
         .env("EPOCHD_TEST_POSTGRES_LOG", postgres.log())
         .env("DATABASE_URL", postgres.url("app", "python"));
-    let suite = [
-        "-m", "pytest", "-q", "-m", "not tls", "--ignore", UNATTENDED, "--ignore", GATEWAY,
-        "--ignore", FIXTURE, "--ignore", JOBS, "--ignore", WORKFLOWS,
-    ];
+    let mut suite = vec!["-m", "pytest", "-q", "-m", "not tls"];
+    for other_suite in [UNATTENDED, GATEWAY, FIXTURE, JOBS, MAINTENANCE, WORKFLOWS] {
+        suite.extend(["--ignore", other_suite]);
+    }
     python.run(&suite).await?;
     cluster.unharmed()
 }
