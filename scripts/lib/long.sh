@@ -92,10 +92,13 @@ run_on_version() {
     run_tests "versions, $1" --filterset 'not test(/^run::/)'
 }
 
-# Installs the oldest or the newest ($1) PostgreSQL and Python, and both Python packages under test.
+# Installs the oldest or the newest ($1) PostgreSQL. If a selected test needs Python, it also installs
+# that Python, and both Python packages under test.
 install_versions() {
     local sources=$target/$PYTHON_CLIENT_COMMIT
-    "$checkout/scripts/tools" "postgres-$1" "python-$1" uv cpython || return
+    "$checkout/scripts/tools" "postgres-$1" || return
+    grep -qx python <(tools_in_reasons <"$scratch/reasons") || return 0
+    "$checkout/scripts/tools" "python-$1" uv cpython || return
     install_client "$checkout" "$target/python-client" "$EPOCHD_PYTHON" || return
     export_commit $PYTHON_CLIENT_COMMIT
     "$tools/uv/bin/uv" venv --quiet --clear --python "$tools/cpython/env/bin/python" "$sources/venv" || return
