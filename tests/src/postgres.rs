@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use epoch_guard::postgres::{STEPS, Schema};
+use epoch_guard::postgres::{STEPS, Schema, VERSION};
 pub use epoch_launcher::postgres::program;
 use epoch_launcher::postgres::{Data, LOOPBACK, LocalPgBouncer, LocalPostgres, PostgresOptions};
 use tempfile::NamedTempFile;
@@ -37,10 +37,19 @@ impl Postgres {
     /// # Errors
     /// PostgreSQL is not installed, or does not start.
     pub async fn start() -> Result<Self> {
+        Self::start_with(&[]).await
+    }
+
+    /// Like [`start`](Self::start), with further settings, each as `name=value`.
+    ///
+    /// # Errors
+    /// PostgreSQL is not installed, or does not start.
+    pub async fn start_with(settings: &[&str]) -> Result<Self> {
         let template = env::var_os("EPOCHD_TEST_POSTGRES_TEMPLATE").map(PathBuf::from);
         let options = PostgresOptions {
             data: template.map_or(Data::Empty, Data::Template),
             tcp: true,
+            settings: settings.iter().map(ToString::to_string).collect(),
             ..PostgresOptions::new("test")
         };
         let server = LocalPostgres::launch(options).await;
@@ -55,6 +64,22 @@ impl Postgres {
     pub async fn standby(&self) -> Result<Self> {
         let server = self.server.standby().await?;
         Ok(Self { server })
+    }
+
+    /// Shuts the server down cleanly.
+    ///
+    /// # Errors
+    /// The server cannot be signalled.
+    pub fn stop(&mut self) -> Result<()> {
+        self.server.stop()
+    }
+
+    /// Starts a stopped server, on the same port.
+    ///
+    /// # Errors
+    /// The server is running, or does not start.
+    pub async fn start_again(&mut self) -> Result<()> {
+        self.server.start().await
     }
 
     /// The connection URL.
@@ -103,7 +128,22 @@ impl Postgres {
     /// # Errors
     /// A statement fails.
     pub async fn guarded_database(&self, name: &str, pin: &str, chain: &str) -> Result<()> {
-        let steps: String = STEPS.iter().map(|s| s.sql(&Schema::default())).collect();
+        self.guarded_database_at(VERSION, name, pin, chain).await
+    }
+
+    /// Like [`guarded_database`](Self::guarded_database), with only the steps up to `version`.
+    ///
+    /// # Errors
+    /// A statement fails.
+    pub async fn guarded_database_at(
+        &self,
+        version: i32,
+        name: &str,
+        pin: &str,
+        chain: &str,
+    ) -> Result<()> {
+        let steps = STEPS.iter().filter(|step| step.version <= version);
+        let steps: String = steps.map(|step| step.sql(&Schema::default())).collect();
         let script = format!(
             "SELECT 'CREATE ROLE guard_owner', 'CREATE ROLE app LOGIN'
                 WHERE to_regrole('app') IS NULL \\gexec
