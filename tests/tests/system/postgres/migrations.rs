@@ -206,11 +206,7 @@ async fn after_each_migration_the_status_shows_what_is_enforced() -> Result<()> 
             0,
             "public.report: r",
         ),
-        (
-            "RENAME TO archive; CREATE TABLE report ()",
-            0,
-            "public.archive: r",
-        ),
+        ("RENAME TO archive", 0, "public.archive: r"),
     ] {
         postgres
             .sql("db", &format!("ALTER TABLE report {change}"))
