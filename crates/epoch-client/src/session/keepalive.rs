@@ -25,7 +25,6 @@ use std::time::Duration;
 use backon::ExponentialBackoff;
 use epoch_core::{Reason, SessionId};
 use epoch_proto::v1::{KeepAliveRequest, KeepAliveResponse};
-use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::Status;
@@ -37,7 +36,7 @@ use super::{holdings, refresh};
 use crate::client::{Client, keepalive_refusal};
 use crate::clock::Clock;
 use crate::loss::Loss;
-use crate::session_state::keepalive_handle::{FirstKeepalive, KeepaliveCommand};
+use crate::session_state::keepalive_handle::{FirstKeepalive, KeepaliveCommand, KeepaliveCommands};
 use crate::session_state::lease::{KeepalivePace, LeaseKey, LocalLease};
 use crate::session_state::session::SharedSession;
 use crate::transport::options::Options;
@@ -57,7 +56,7 @@ pub(super) struct KeepaliveTask {
     /// The client for refreshes and listings. It uses this task's connections, because the caller's
     /// runtime may be blocked.
     client: Client,
-    commands: mpsc::UnboundedReceiver<KeepaliveCommand<Arc<SharedSession>>>,
+    commands: KeepaliveCommands<Arc<SharedSession>>,
     clock: Clock,
     try_ms: u64,
     sessions: BTreeMap<LeaseKey, TrackedSession>,
@@ -85,7 +84,7 @@ impl KeepaliveTask {
     pub(super) fn new(
         options: Options,
         pool: Arc<NodePool>,
-        commands: mpsc::UnboundedReceiver<KeepaliveCommand<Arc<SharedSession>>>,
+        commands: KeepaliveCommands<Arc<SharedSession>>,
     ) -> Self {
         Self {
             commands,
@@ -111,7 +110,7 @@ impl KeepaliveTask {
             let wake_ms = self.wake_ms();
             tokio::select! {
                 biased;
-                received = self.commands.recv_many(&mut commands, EVENTS_MAX) => {
+                received = self.commands.receive(&mut commands, EVENTS_MAX) => {
                     if received == 0 {
                         return;
                     }
@@ -496,8 +495,7 @@ impl KeepaliveTask {
 /// lapse.
 impl Drop for KeepaliveTask {
     fn drop(&mut self) {
-        self.commands.close();
-        while let Ok(command) = self.commands.try_recv() {
+        for command in self.commands.close() {
             if let KeepaliveCommand::Track(shared, _) = command {
                 shared.lose(Loss::Lapsed);
             }

@@ -44,6 +44,7 @@ fn schedule_at(session: &SharedSession, grant: &SharedGrant, at_ms: u64) {
     let is_earliest = session.registry().schedule_refresh(&grant.key(), at_ms);
     if is_earliest {
         session.keepalives.wake(session.key);
+        session.hurry_for(at_ms);
     }
 }
 

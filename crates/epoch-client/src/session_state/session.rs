@@ -15,7 +15,7 @@ use epoch_core::{Reason, SessionId};
 use tokio_util::sync::CancellationToken;
 
 use super::grant::GrantKey;
-use super::keepalive_handle::{FirstKeepalive, KeepaliveHandle};
+use super::keepalive_handle::{COMMAND_DELAY_MS_MAX, FirstKeepalive, KeepaliveHandle};
 use super::lease::{LeaseKey, LocalLease};
 use super::registry::GrantRegistry;
 use crate::clock::Clock;
@@ -98,6 +98,18 @@ impl SharedSession {
         if !is_tracked {
             self.lose(Loss::Lapsed);
         }
+        match first {
+            FirstKeepalive::AtOnce => self.keepalives.hurry(),
+            FirstKeepalive::WithDigest { due_ms } => self.hurry_for(due_ms),
+        }
+    }
+
+    /// Call this after a command whose work is due at `due_ms`, so that the keepalive task reads
+    /// the command in time.
+    pub(crate) fn hurry_for(&self, due_ms: u64) {
+        if due_ms <= self.clock.now_ms().saturating_add(COMMAND_DELAY_MS_MAX) {
+            self.keepalives.hurry();
+        }
     }
 
     /// Runs `call`, but returns `None` as soon as the session is lost. If both are ready at once,
@@ -125,6 +137,7 @@ impl SharedSession {
             progress.fetch_add(1, Ordering::SeqCst);
             if self.stalled.swap(false, Ordering::SeqCst) {
                 self.keepalives.wake(self.key);
+                self.keepalives.hurry();
             }
         }
     }
