@@ -13,6 +13,7 @@ from pkgutil import resolve_name
 from typing import Any
 
 import asyncpg
+import partition_worker
 import psycopg
 import pytest
 import report_worker
@@ -49,6 +50,26 @@ def test_a_report_is_signed_once_and_retracted(
         assert db.execute(read, [report_id]).fetchall() == [("text, by me",)]
         asyncio.run(retract())
         assert db.execute(read, [report_id]).fetchall() == []
+
+
+def test_a_job_that_is_delivered_again_to_a_partitions_next_holder_is_stored_once(
+    client: epochd.Client, database_url: str, admin: psycopg.Connection[Any]
+) -> None:
+    def crash() -> None:
+        raise ConnectionError("the queue is gone")
+
+    with admin.transaction():
+        admin.execute("SET LOCAL ROLE guard_owner")
+        admin.execute(partition_worker.SCHEMA)
+        admin.execute("GRANT INSERT ON payment TO app")
+    first = partition_worker.Job("job-1", "ada", 100, lambda: None)
+    second = partition_worker.Job("job-2", "bob", 250, lambda: None)
+    with psycopg.connect(database_url) as db:
+        with pytest.raises(ConnectionError):
+            partition_worker.consume(client, db, 3, [first._replace(acknowledge=crash), second])
+        partition_worker.consume(client, db, 3, [first, second])
+    stored = admin.execute("SELECT * FROM payment ORDER BY account").fetchall()
+    assert stored == [(3, "ada", 100), (3, "bob", 250)]
 
 
 def test_the_sqlite_example_writes(client: epochd.Client, scope: str) -> None:
