@@ -7,7 +7,7 @@
 //! | subject | files |
 //! | --- | --- |
 //! | A run | Its settings (`settings.rs`), and the order of its measurements (`runner.rs`). |
-//! | The shapes | `shape.rs` lists them. `shapes.rs` calls the file in `shapes/` that measures each. |
+//! | The shapes | `shape.rs` lists them. `shapes.rs` calls the file in `shapes/` that measures each. `job_form.rs` lists the forms of a job. |
 //! | The systems | `system.rs` has the traits that epochd and etcd implement in `system/`. PostgreSQL's lease table implements only those of `system/store.rs`. `rival.rs` names the rivals. |
 //! | Python and TypeScript | `packages.rs` finds their packages, and runs the worker programs that are beside this folder. |
 //! | Preparing a load | Unused scope names (`scopes.rs`), and many held scopes (`fill.rs`). |
@@ -19,6 +19,7 @@
 
 mod figure;
 mod fill;
+mod job_form;
 mod load;
 mod machine;
 mod packages;

@@ -6,7 +6,7 @@
 //! | task | prints |
 //! | --- | --- |
 //! | `describe` | The versions and the package's folder. |
-//! | `epochd`, `lease-table`, `etcd` | For each job, the microseconds until its grant and until its end. |
+//! | `transaction`, `statement`, `token-column`, `lease-table`, `etcd` | For each job, the microseconds until its grant and until its end. |
 //! | `hold` | `held`, once it has all grants. |
 
 use std::fs::{self, File};
@@ -23,6 +23,8 @@ use tokio::process::{Child, ChildStdout};
 
 const PYTHON_WORKER: &str = include_str!("../workers/worker.py");
 const NODE_WORKER: &str = include_str!("../workers/worker.js");
+/// The guard's steps, in a baseline's folder.
+pub(crate) const BASELINE_GUARD: &str = "guard.sql";
 /// How many lines of a failed worker's stderr the error includes.
 const LOG_LINES: usize = 30;
 
@@ -58,6 +60,8 @@ pub struct Packages {
     python: Option<PathBuf>,
     node: Option<PathBuf>,
     node_modules: Option<PathBuf>,
+    /// A folder that replaces the inherited `PYTHONPATH`.
+    python_path: Option<PathBuf>,
     /// The languages whose worker program runs on this machine, each with the versions that it
     /// reported.
     pub(crate) found: Vec<(Language, String)>,
@@ -76,6 +80,7 @@ impl Packages {
             python,
             node,
             node_modules,
+            python_path: None,
             found: Vec::new(),
         }
     }
@@ -97,6 +102,32 @@ impl Packages {
             }
         }
         Ok(remarks)
+    }
+
+    /// Returns the same interpreters, with the packages in a baseline's folder.
+    pub(crate) fn of_baseline(&self, folder: &Path) -> Self {
+        Self {
+            node_modules: Some(folder.join("node_modules")),
+            python_path: Some(folder.join("python")),
+            ..self.clone()
+        }
+    }
+
+    /// Checks that a baseline's folder has the guard and each language's package. Python would
+    /// otherwise import an installed package, and measure that as the baseline.
+    pub(crate) fn check_baseline(&self, folder: &Path) -> Result<()> {
+        let packages = self.languages().map(|language| match language {
+            Language::Python => "python/epochd",
+            Language::TypeScript => "node_modules/epochd",
+        });
+        for part in std::iter::once(BASELINE_GUARD).chain(packages) {
+            let name = folder.display();
+            ensure!(
+                folder.join(part).exists(),
+                "--baseline {name} has no {part}"
+            );
+        }
+        Ok(())
     }
 
     pub(crate) fn languages(&self) -> impl Iterator<Item = Language> {
@@ -128,6 +159,7 @@ impl Packages {
         fs::write(&file, source)?;
         let mut command = isolated(given.as_deref().unwrap_or(Path::new(default)));
         command.arg(file);
+        command.envs(self.python_path.iter().map(|path| ("PYTHONPATH", path)));
         Ok((command, folder))
     }
 

@@ -1,5 +1,6 @@
 //! The results of a run. Serialised, this is the JSON output; `tables` and `page` show it to people.
 
+mod jobs;
 mod page;
 mod plots;
 mod scorecard;
@@ -75,16 +76,8 @@ impl Row {
         ratio(&self.epochd, self.of(rival))
     }
 
-    /// The ratio, with its range if there is one.
     fn ratio_text(&self, rival: Rival) -> String {
-        match (
-            self.ratio_to(rival),
-            ratio_range(&self.epochd, self.of(rival)),
-        ) {
-            (Some(ratio), Some([min, max])) => format!("{ratio:.2} ({min:.2} to {max:.2})"),
-            (Some(ratio), None) => format!("{ratio:.2}"),
-            (None, _) => "-".to_owned(),
-        }
+        ratio_text(&self.epochd, self.of(rival))
     }
 
     /// Returns the name and the summary of each system that has a value for this figure.
@@ -131,6 +124,15 @@ fn ratio_range(epochd: &Summary, rival: Option<&Summary>) -> Option<[f64; 2]> {
     let ratios = Summary::of(pairs.map(|(epochd, rival)| epochd / rival).collect())?;
     let has_range = ratios.values.len() > 1 && epochd.min > 0.0 && rival.min > 0.0;
     has_range.then_some([ratios.min, ratios.max])
+}
+
+/// The ratio, with its range if there is one.
+fn ratio_text(epochd: &Summary, rival: Option<&Summary>) -> String {
+    match (ratio(epochd, rival), ratio_range(epochd, rival)) {
+        (Some(ratio), Some([min, max])) => format!("{ratio:.2} ({min:.2} to {max:.2})"),
+        (Some(ratio), None) => format!("{ratio:.2}"),
+        (None, _) => "-".to_owned(),
+    }
 }
 
 impl Report {

@@ -35,6 +35,9 @@ impl Bench {
             .any(Shape::uses_packages)
         {
             remarks = settings.packages.probe(&settings.data)?;
+            if let Some(folder) = &settings.baseline {
+                settings.packages.check_baseline(folder)?;
+            }
         }
         let setup = Setup::probe(&settings)?;
         Ok(Self {

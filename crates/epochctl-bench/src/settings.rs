@@ -52,6 +52,9 @@ pub struct Settings {
     pub epochctl: PathBuf,
     /// The packages that the Python and TypeScript rows use.
     pub packages: Packages,
+    /// A folder with an earlier release's `guard.sql`, `python` and `node_modules`. If it is set, the
+    /// shape `job` measures that release too.
+    pub baseline: Option<PathBuf>,
     /// The program `etcd`, if it is to be measured too.
     pub etcd: Option<PathBuf>,
     /// Whether a lease table in PostgreSQL is to be measured too.

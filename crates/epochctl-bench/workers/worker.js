@@ -15,12 +15,13 @@ import pg from 'pg';
 
 /**
  * @typedef {object} Plan
- * @property {'describe' | 'epochd' | 'lease-table' | 'etcd' | 'hold'} task
+ * @property {'describe' | 'transaction' | 'statement' | 'token-column' | 'lease-table' | 'etcd' | 'hold'} task
  * @property {number} workers
  * @property {string} body
  * @property {Record<'guarded_write' | 'claim' | 'checked_write' | 'release' | 'token_write', string>} sql
  * @property {string} etcd
  * @property {number} ttl_s
+ * @property {number} renew_s
  * @property {number} grants
  * @property {number} spread_s
  */
@@ -37,11 +38,19 @@ const check = (condition, problem) => {
   if (!condition) throw new Error(problem);
 };
 
+/** @type {(pool: pg.Pool, id: string, token: string) => Promise<void>} */
+const writeWithToken = async (pool, id, token) => {
+  const written = await pool.query(plan.sql.token_write, [id, plan.body, token]);
+  check(written.rowCount === 1, 'a write found a higher token');
+};
+
 /** @type {(client: import('epochd').Client, pool: pg.Pool) => Job} */
 const onEpochd = (client, pool) => (id) =>
   client.withGrant(`jobs/${id}`, {}, async (g) => {
     const granted = performance.now();
-    await g.transaction(pool, (tx) => tx.query(plan.sql.guarded_write, [id, plan.body]));
+    if (plan.task === 'token-column') await writeWithToken(pool, id, String(g.epoch));
+    else if (plan.task === 'statement') await g.execute(pool, plan.sql.guarded_write, [id, plan.body]);
+    else await g.transaction(pool, (tx) => tx.query(plan.sql.guarded_write, [id, plan.body]));
     return granted;
   });
 
@@ -62,7 +71,16 @@ const onLeaseTable = (pool) => async (id) => {
 
 const agent = new http.Agent({ keepAlive: true });
 
-/** @type {(path: string, request: object) => Promise<{ ID: string, succeeded?: true, header: { revision: string } }>} */
+/**
+ * @typedef {object} EtcdAnswer
+ * @property {string} ID
+ * @property {true} [succeeded]
+ * @property {string} [deleted]
+ * @property {{ TTL?: string }} [result]
+ * @property {{ revision: string }} header
+ */
+
+/** @type {(path: string, request: object) => Promise<EtcdAnswer>} */
 const callEtcd = (path, request) =>
   new Promise((resolve, reject) => {
     const sent = http.request(`http://${plan.etcd}/v3/${path}`, { method: 'POST', agent }, (response) => {
@@ -77,27 +95,35 @@ const callEtcd = (path, request) =>
     sent.on('error', reject).end(JSON.stringify(request));
   });
 
-/** @type {(pool: pg.Pool) => Job} */
-const onEtcd = (pool) => async (id) => {
-  const key = Buffer.from(`jobs/${id}`).toString('base64');
+/** @type {(pool: pg.Pool) => Promise<Job>} */
+const onEtcd = async (pool) => {
+  let renewed = performance.now();
   const { ID: lease } = await callEtcd('lease/grant', { TTL: plan.ttl_s });
-  const created = await callEtcd('kv/txn', {
-    compare: [{ key, target: 'CREATE', create_revision: 0 }],
-    success: [{ request_put: { key, value: Buffer.from('bench').toString('base64'), lease } }],
-  });
-  check(created.succeeded, 'a new key exists');
-  const granted = performance.now();
-  const written = await pool.query(plan.sql.token_write, [id, plan.body, created.header.revision]);
-  check(written.rowCount === 1, 'a write found a higher token');
-  await callEtcd('lease/revoke', { ID: lease });
-  return granted;
+  return async (id) => {
+    if (performance.now() - renewed >= plan.renew_s * 1000) {
+      renewed = performance.now();
+      const renewal = await callEtcd('lease/keepalive', { ID: lease });
+      check(renewal.result?.TTL, 'the lease has expired');
+    }
+    const key = Buffer.from(`jobs/${id}`).toString('base64');
+    const created = await callEtcd('kv/txn', {
+      compare: [{ key, target: 'CREATE', create_revision: 0 }],
+      success: [{ request_put: { key, value: Buffer.from('bench').toString('base64'), lease } }],
+    });
+    check(created.succeeded, 'a new key exists');
+    const granted = performance.now();
+    await writeWithToken(pool, id, created.header.revision);
+    const removal = await callEtcd('kv/deleterange', { key });
+    check(removal.deleted, 'a delete found no key');
+    return granted;
+  };
 };
 
-/** @param {(pool: pg.Pool) => Job} jobOn */
+/** @param {(pool: pg.Pool) => Job | Promise<Job>} jobOn Makes one worker's job. */
 async function runJobs(jobOn) {
   const pool = new pg.Pool({ max: plan.workers });
-  const job = jobOn(pool);
   const work = async () => {
+    const job = await jobOn(pool);
     while (!process.stdin.readableEnded) {
       const id = newId();
       const began = performance.now();

@@ -35,14 +35,24 @@ def require(condition: object, problem: str) -> None:
         raise RuntimeError(problem)
 
 
-def on_epochd(client: epochd.Client) -> Job:
-    db = psycopg.connect()
+def write_with_token(db: psycopg.Connection[Any], id: str, token: int) -> None:
+    written = db.execute(SQL["token_write"], (id, PLAN["body"], token))
+    require(written.rowcount == 1, "a write found a higher token")
+
+
+def on_epochd(client: epochd.Client, form: str) -> Job:
+    db = psycopg.connect(autocommit=form != "transaction")
 
     def job(id: str) -> float:
         with client.grant(f"jobs/{id}") as g:
             granted = time.perf_counter()
-            with g.transaction(db):
-                db.execute(SQL["guarded_write"], (id, PLAN["body"]))
+            if form == "token-column":
+                write_with_token(db, id, g.epoch)
+            elif form == "statement":
+                g.execute(db, SQL["guarded_write"], (id, PLAN["body"]))
+            else:
+                with g.transaction(db):
+                    db.execute(SQL["guarded_write"], (id, PLAN["body"]))
         return granted
 
     return job
@@ -76,18 +86,23 @@ def on_etcd() -> Job:
             raise RuntimeError(f"etcd refused {path}: {answer}")
         return answer
 
+    renewed = time.monotonic()
+    lease = call("lease/grant", {"TTL": PLAN["ttl_s"]})["ID"]
+
     def job(id: str) -> float:
+        nonlocal renewed
+        if time.monotonic() - renewed >= PLAN["renew_s"]:
+            renewed = time.monotonic()
+            renewal = call("lease/keepalive", {"ID": lease})["result"]
+            require(renewal.get("TTL"), "the lease has expired")
         key = base64.b64encode(f"jobs/{id}".encode()).decode()
-        lease = call("lease/grant", {"TTL": PLAN["ttl_s"]})["ID"]
         is_missing = {"key": key, "target": "CREATE", "create_revision": 0}
         put = {"request_put": {"key": key, "value": holder, "lease": lease}}
         created = call("kv/txn", {"compare": [is_missing], "success": [put]})
         require(created.get("succeeded"), "a new key exists")
         granted = time.perf_counter()
-        token = int(created["header"]["revision"])
-        written = db.execute(SQL["token_write"], (id, PLAN["body"], token))
-        require(written.rowcount == 1, "a write found a higher token")
-        call("lease/revoke", {"ID": lease})
+        write_with_token(db, id, int(created["header"]["revision"]))
+        require(call("kv/deleterange", {"key": key}).get("deleted"), "a delete found no key")
         return granted
 
     return job
@@ -145,12 +160,12 @@ def main() -> None:
         run_jobs([on_lease_table() for _ in workers])
     elif task == "etcd":
         run_jobs([on_etcd() for _ in workers])
-    elif task == "epochd":
-        with epochd.connect() as client:
-            run_jobs([on_epochd(client) for _ in workers])
-    else:
+    elif task == "hold":
         with epochd.connect() as client:
             asyncio.run(hold(client, PLAN["grants"], PLAN["spread_s"]))
+    else:
+        with epochd.connect() as client:
+            run_jobs([on_epochd(client, task) for _ in workers])
 
 
 main()

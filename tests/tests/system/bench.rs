@@ -2,7 +2,7 @@
 //! is compared.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -131,6 +131,19 @@ async fn a_lease_table_with_a_synchronous_standby_is_measured_too() -> Result<()
     folders.check_clean()
 }
 
+/// Returns a baseline with this checkout's guard, and the packages that `scripts/bench` lays out.
+async fn baseline_of_this_checkout() -> Result<TempDir> {
+    let folder = tempfile::tempdir()?;
+    let steps = run_offline("guard sql").await?.stdout;
+    fs::write(folder.path().join("guard.sql"), steps)?;
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("..");
+    for name in ["python", "node_modules"] {
+        let packages = target.join("bench-packages").join(name);
+        symlink(packages, folder.path().join(name))?;
+    }
+    Ok(folder)
+}
+
 #[tokio::test]
 #[ignore = "needs tools (shell, etcd, postgres, python, node): run scripts/test system"]
 async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
@@ -140,6 +153,8 @@ async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
     script.arg("--etcd").arg(installed("etcd/bin/etcd")?);
     script.arg("--data-dir").arg(folders.data.path());
     script.arg("--out").arg(folders.out.path());
+    let baseline = baseline_of_this_checkout().await?;
+    script.arg("--baseline").arg(baseline.path());
     script.env("EPOCHD_BIN", binary("epochd")?);
     // Set these variables as in an operator's shell. No worker may inherit them.
     script.env("EPOCHCTL_TOKEN_FILE", "/nowhere");
@@ -155,6 +170,17 @@ async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
             check_figures(&report, &systems, &[&expected])?;
         }
     }
+    let forms = [
+        "job: Rust, 1 worker, token column: rate",
+        "job: Python, 1 worker, token column: rate",
+        "job: Python, 1 worker, one statement: rate",
+        "job: Python, 1 worker, baseline: rate",
+        "job: TypeScript, 1 worker, token column: rate",
+        "job: TypeScript, 1 worker, one statement: rate",
+        "job: TypeScript, 1 worker, baseline: rate",
+    ];
+    check_figures(&report, &["epochd", "etcd"], &forms)?;
+    ensure!(output.stdout.contains("A whole job"), "{output:?}");
     // Check only that the rows exist, because in so short a time a holder may use no CPU at all.
     for case in ["Python, 5 grants", "TypeScript, 5 grants"] {
         ensure!(output.stdout.contains(case), "{output:?}");
@@ -172,7 +198,7 @@ async fn without_python_and_node_only_rusts_grant_is_timed_in_round_trips() -> R
     output.exits(0, &notes)?;
     let report = folders.report()?;
     let rows = report["results"].as_array().context("no results")?;
-    let is_rusts = |row: &Value| row["case"] == "Rust, 3 workers";
+    let is_rusts = |row: &Value| row["case"].to_string().contains("Rust, 3 workers");
     ensure!(rows.iter().all(is_rusts), "{report}");
     let is_grant = |row: &&Value| row["figure"] == "grant's round trips";
     let grant = rows.iter().find(is_grant).context("no grant was timed")?;
@@ -305,6 +331,7 @@ async fn mistakes_are_named_before_anything_starts() -> Result<()> {
         ("--epochd /bin/false", "is not epochd"),
         ("job --python /bin/false", "can import epochd and psycopg"),
         ("hold --node-modules /nowhere", "the packages epochd and pg"),
+        ("job --baseline /nowhere", "/nowhere has no guard.sql"),
         ("acquire", "an earlier run"),
     ] {
         let line = format!("bench {arguments} --out {}", folder.path().display());

@@ -11,7 +11,7 @@ use crate::rival::Rival;
 #[template(path = "report.html")]
 struct Page<'a> {
     report: &'a Report,
-    scorecard: Option<Table>,
+    overviews: Vec<Table>,
     comparisons: Vec<Comparison>,
     sections: Vec<Section>,
 }
@@ -56,7 +56,7 @@ impl Report {
         };
         let page = Page {
             report: self,
-            scorecard: self.scorecard(),
+            overviews: self.scorecard().into_iter().chain(self.jobs()).collect(),
             comparisons: Rival::ALL.into_iter().filter_map(comparison).collect(),
             sections: self.shapes().into_iter().map(section).collect(),
         };

@@ -34,6 +34,9 @@ pub struct Setup {
     /// Maps each language that has a worker program to its versions and the folder of its epochd
     /// package.
     packages: BTreeMap<&'static str, String>,
+    /// The folder with the packages and the guard that jobs are compared with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    baseline: Option<String>,
     /// `None` until a cluster has started.
     pub(crate) history: Option<HistorySetup>,
     repetitions: u32,
@@ -67,6 +70,7 @@ impl Setup {
         }
         let in_ms = |time: Duration| time.as_secs_f64() * 1e3;
         let found = settings.packages.found.iter();
+        let baseline = settings.baseline.as_deref();
         Ok(Self {
             command: words.join(" "),
             time: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
@@ -76,6 +80,7 @@ impl Setup {
             packages: found
                 .map(|(language, about)| (language.name(), about.clone()))
                 .collect(),
+            baseline: baseline.map(|folder| folder.display().to_string()),
             history: None,
             repetitions: settings.repetitions,
             generator_threads: settings.threads.unwrap_or(cores.div_ceil(4)),
@@ -127,6 +132,7 @@ impl Setup {
             facts.push((Rival::Postgres.name(), table));
         }
         facts.extend(self.packages.clone());
+        facts.extend(self.baseline.clone().map(|folder| ("baseline", folder)));
         facts.extend([("machine", machine.join(", ")), ("disk", disk)]);
         let added = |name, ms: Option<f64>| Some((name, format!("{} ms", rounded(ms?))));
         facts.extend(added("added flush", self.added_flush_ms));

@@ -17,8 +17,8 @@ pub struct Table {
 }
 
 impl Report {
-    /// Returns all tables, in this order: the scorecard, the ratios to each rival, and each shape's
-    /// figures.
+    /// Returns all tables, in this order: the scorecard, the forms of a job, the ratios to each
+    /// rival, and each shape's figures.
     pub fn tables(&self) -> Vec<Table> {
         let shapes = self.shapes().into_iter().map(|shape| self.table(shape));
         let ratios = Rival::ALL
@@ -26,6 +26,7 @@ impl Report {
             .filter_map(|rival| self.ratios(rival));
         self.scorecard()
             .into_iter()
+            .chain(self.jobs())
             .chain(ratios)
             .chain(shapes)
             .collect()

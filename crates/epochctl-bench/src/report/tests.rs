@@ -1,6 +1,7 @@
 use serde_json::json;
 
 use super::*;
+use crate::job_form::JobForm;
 
 fn findings(figure: Figure, values: &[f64]) -> Findings {
     let mut findings = Findings::default();
@@ -91,6 +92,30 @@ fn the_scorecard_compares_a_job_with_the_lease_table_that_has_no_standby() {
     let row = &json!(report)["results"][0];
     assert_eq!(row["postgres_alone_ratio_range"], json!([2.0, 3.0]));
     assert!(report.html().contains("Scorecard"));
+}
+
+#[test]
+fn each_form_of_a_job_is_compared_with_etcd_and_with_the_baseline() {
+    let (mut epochd, mut etcd) = (Findings::default(), Findings::default());
+    for (form, ms) in JobForm::ALL.into_iter().zip([10.0, 8.0, 5.0, 2.0]) {
+        let case = form.case("Python, 1 worker");
+        epochd.add(&case, [(Figure::P50, ms), (Figure::RATE, 1e3 / ms)]);
+        etcd.add(&case, [(Figure::P50, 4.0), (Figure::RATE, 250.0)]);
+    }
+    let mut report = Report::new(Setup::default());
+    let rivals = [etcd, Findings::default(), Findings::default()];
+    report.add(Shape::Job, epochd, rivals);
+    let rows = report.jobs().unwrap().rows;
+    let rows: Vec<_> = rows.iter().map(|row| row[1..6].join(" | ")).collect();
+    let expected = [
+        "etcd, token column | 4 | 250 | - | -",
+        "token column | 2 | 500 | 2.00 | 0.20",
+        "verified in one statement | 5 | 200 | 0.80 | 0.50",
+        "verified in a transaction | 8 | 125 | 0.50 | 0.80",
+        "baseline, verified in a transaction | 10 | 100 | 0.40 | -",
+    ];
+    assert_eq!(rows, expected);
+    assert!(report.html().contains("A whole job"));
 }
 
 #[test]

@@ -17,6 +17,7 @@ use serde_json::json;
 use self::database::{Database, SQL};
 use crate::Settings;
 use crate::figure::{Figure, Findings};
+use crate::job_form::JobForm;
 use crate::load::{Gauges, Load, Meter};
 use crate::machine::Device;
 use crate::packages::{Language, Worker};
@@ -28,8 +29,10 @@ use crate::system::{Cluster, System as _};
 
 /// The packages' default TTL. The rivals' leases get the same TTL.
 pub(super) const TTL: Duration = Duration::from_secs(10);
-/// The length of one measurement. It is shorter than in other shapes, because a repetition has 24
-/// measurements.
+/// How often a worker renews its lease in etcd. etcd's own client renews at a third of the TTL.
+const RENEW_EVERY: Duration = Duration::from_secs(TTL.as_secs() / 3);
+/// The length of one measurement. It is shorter than in other shapes, because a repetition has up
+/// to 38 measurements.
 const WINDOW: Duration = Duration::from_millis(1_500);
 /// The jobs that each worker runs before the measurement. psycopg and PL/pgSQL keep a statement's
 /// plan only after five uses.
@@ -52,6 +55,19 @@ enum Grantor {
 struct Servers {
     grantor: Grantor,
     database: Database,
+    /// The database with the baseline's guard.
+    baseline: Option<Database>,
+}
+
+/// What one measurement runs.
+struct Case {
+    /// `None` means Rust.
+    language: Option<Language>,
+    workers: usize,
+    /// The form of epochd's job. A rival has only one job, and ignores this.
+    form: JobForm,
+    /// The case's name in the report, and the body of each row that its jobs write.
+    name: String,
 }
 
 /// Measures the job on `rival`, or on epochd if `rival` is `None`.
@@ -75,9 +91,25 @@ pub(super) async fn measure(rival: Option<Rival>, settings: &Settings) -> Result
     for language in std::iter::once(None).chain(others) {
         for &workers in &counts {
             let name = language.map_or("Rust", Language::name);
-            let case = format!("{name}, {}", counted(workers, "worker"));
-            let figures = servers.measure(language, workers, &case, settings).await;
-            findings.add(&case, figures.with_context(|| case.clone())?);
+            let label = format!("{name}, {}", counted(workers, "worker"));
+            for form in servers.forms(language) {
+                let case = Case {
+                    language,
+                    workers,
+                    form,
+                    name: form.case(&label),
+                };
+                let figures = servers.measure(&case, settings).await;
+                let figures = figures.with_context(|| case.name.clone())?;
+                // The report compares equal cases, and etcd's one job is the peer of every form.
+                let peers: &[_] = match rival {
+                    Some(Rival::Etcd) => &JobForm::ALL,
+                    _ => &[form],
+                };
+                for peer in peers {
+                    findings.add(&peer.case(&label), figures.iter().copied());
+                }
+            }
         }
     }
     Ok(findings)
@@ -94,37 +126,56 @@ impl Servers {
             })
         };
         let (mut database, grantor) = tokio::try_join!(Box::pin(database), Box::pin(grantor))?;
+        let mut baseline = None;
         if let Grantor::Epochd(cluster) = &grantor {
             database.protect(cluster, settings).await?;
+            if let Some(folder) = &settings.baseline {
+                let other = baseline.insert(Box::pin(Database::start(settings, false)).await?);
+                let protected = other.protect_with_baseline(folder, cluster, settings);
+                protected.await?;
+            }
         }
-        Ok(Self { grantor, database })
+        Ok(Self {
+            grantor,
+            database,
+            baseline,
+        })
     }
 
-    /// Measures one case in `language`, or in Rust if `language` is `None`. The rows that the jobs
-    /// write have `case` as their body.
-    async fn measure(
-        &mut self,
-        language: Option<Language>,
-        workers: usize,
-        case: &str,
-        settings: &Settings,
-    ) -> Result<Vec<(Figure, f64)>> {
+    /// The forms of the job that these servers run in `language`, or in Rust if that is `None`.
+    fn forms(&self, language: Option<Language>) -> Vec<JobForm> {
+        let is_epochd = matches!(self.grantor, Grantor::Epochd(_));
+        let runs = |form: &JobForm| match form {
+            JobForm::Transaction => true,
+            JobForm::TokenColumn => is_epochd,
+            JobForm::Statement => is_epochd && language.is_some(),
+            JobForm::Baseline => self.baseline.is_some() && language.is_some(),
+        };
+        JobForm::ALL.into_iter().filter(runs).collect()
+    }
+
+    fn database(&mut self, form: JobForm) -> &mut Database {
+        let baseline = self.baseline.as_mut().filter(|_| form == JobForm::Baseline);
+        baseline.unwrap_or(&mut self.database)
+    }
+
+    async fn measure(&mut self, case: &Case, settings: &Settings) -> Result<Vec<(Figure, f64)>> {
         let mut gauges = match &self.grantor {
             Grantor::Epochd(cluster) => cluster.gauges()?,
             Grantor::Etcd(cluster) => cluster.gauges()?,
             Grantor::LeaseTable => Gauges::default(),
         };
-        gauges.databases = self.database.servers.pids()?;
+        gauges.databases = self.database(case.form).servers.pids()?;
         gauges.device = Device::of(&settings.data);
         let mut load = Load::new()?;
         let tally = Tally {
             meter: load.meter(),
             jobs: Arc::default(),
         };
-        match language {
-            None => rust::start(self, workers, case, &tally, &mut load).await?,
+        match case.language {
+            None => rust::start(self, case, &tally, &mut load).await?,
             Some(language) => {
-                let worker = self.start_worker(language, workers, case, settings)?;
+                let worker = self.start_worker(language, case, settings)?;
                 gauges.generator = Some(worker.pid()?);
                 load.spawn(tally.clone().follow(worker));
             }
@@ -133,7 +184,7 @@ impl Servers {
         // Wait for the first job to finish, so that the interpreter's start-up is not part of the
         // warm-up.
         load.window(&gauges, Duration::ZERO).await?;
-        let warm_up_jobs = WARM_UP_JOBS * workers as u64;
+        let warm_up_jobs = WARM_UP_JOBS * case.workers as u64;
         load.window_of(&gauges, duration / 3, warm_up_jobs).await?;
         let window = load.window_of(&gauges, duration, JOBS_MIN).await?;
         match &mut self.grantor {
@@ -141,9 +192,10 @@ impl Servers {
             Grantor::Etcd(cluster) => cluster.finish(load).await?,
             Grantor::LeaseTable => load.finish().await?,
         }
-        self.database.servers.check_synchronous().await?;
+        let database = self.database(case.form);
+        database.servers.check_synchronous().await?;
         let jobs = tally.jobs.load(Ordering::Relaxed);
-        let rows = self.database.rows_with(case).await?;
+        let rows = database.rows_with(&case.name).await?;
         ensure!(rows == jobs, "{jobs} jobs have written {rows} rows");
 
         let mut figures: Vec<_> = window.figures().collect();
@@ -156,26 +208,33 @@ impl Servers {
     }
 
     fn start_worker(
-        &self,
+        &mut self,
         language: Language,
-        workers: usize,
-        body: &str,
+        case: &Case,
         settings: &Settings,
     ) -> Result<Worker> {
-        let mut variables = self.database.variables(database::WRITER);
+        let mut variables = self.database(case.form).variables(database::WRITER);
         let (task, etcd) = match &self.grantor {
             Grantor::Epochd(cluster) => {
                 variables.push(cluster.endpoints_variable()?);
-                ("epochd", None)
+                let task = match case.form {
+                    JobForm::Baseline | JobForm::Transaction => "transaction",
+                    JobForm::Statement => "statement",
+                    JobForm::TokenColumn => "token-column",
+                };
+                (task, None)
             }
             Grantor::Etcd(cluster) => ("etcd", Some(cluster.nodes.address(cluster.leader)?)),
             Grantor::LeaseTable => ("lease-table", None),
         };
         let plan = json!({
-            "task": task, "workers": workers, "body": body, "sql": SQL,
-            "etcd": etcd, "ttl_s": TTL.as_secs(),
+            "task": task, "workers": case.workers, "body": case.name, "sql": SQL,
+            "etcd": etcd, "ttl_s": TTL.as_secs(), "renew_s": RENEW_EVERY.as_secs(),
         });
-        let packages = &settings.packages;
+        let packages = match (&settings.baseline, case.form) {
+            (Some(folder), JobForm::Baseline) => &settings.packages.of_baseline(folder),
+            _ => &settings.packages,
+        };
         packages.start(language, &settings.data, &plan, &variables)
     }
 }

@@ -99,6 +99,10 @@ pub(crate) struct BenchArgs {
     /// them.
     #[arg(long, value_name = "DIR")]
     node_modules: Option<PathBuf>,
+    /// An earlier release that the shape `job` measures too: a folder with its guard.sql, and its
+    /// packages in python/ and node_modules/.
+    #[arg(long, value_name = "DIR")]
+    baseline: Option<PathBuf>,
     /// The etcd to start; implies --against etcd. Default: beside this program, or on the PATH.
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
@@ -174,6 +178,7 @@ impl BenchArgs {
             epochd: find_program("epochd", self.epochd)?,
             epochctl: find_program("epochctl", epochctl)?,
             packages: Packages::new(self.python, self.node, self.node_modules),
+            baseline: self.baseline,
             etcd: etcd.transpose()?,
             postgres: self.against.contains(&Against::Postgres),
             command: std::iter::once("epochctl".to_owned())

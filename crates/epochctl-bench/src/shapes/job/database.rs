@@ -1,12 +1,15 @@
 //! The database that jobs write to, and the statements that all languages send.
 
+use std::path::Path;
+use std::process::Command;
+
 use anyhow::{Context as _, Result, ensure};
 use epoch_launcher::stdout_of;
 use serde::Serialize;
-use sqlx::{Connection as _, PgConnection};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use crate::Settings;
-use crate::packages::isolated;
+use crate::packages::{BASELINE_GUARD, isolated};
 use crate::system::Cluster;
 use crate::system::epochd::Epochd;
 use crate::system::postgres::{LeaseTable, RELEASE, USER};
@@ -17,8 +20,9 @@ pub(super) const WRITER: &str = "app";
 const SETUP: &str = "
     CREATE ROLE fence_owner;
     CREATE ROLE app LOGIN;
-    CREATE TABLE result (id text PRIMARY KEY, body text NOT NULL, token bigint);
-    GRANT SELECT, INSERT, UPDATE ON result, leases TO app;";
+    CREATE TABLE result (id text PRIMARY KEY, body text NOT NULL);
+    CREATE TABLE token_result (id text PRIMARY KEY, body text NOT NULL, token bigint);
+    GRANT SELECT, INSERT, UPDATE ON result, token_result, leases TO app;";
 
 /// The jobs' SQL. Each statement uses its parameters once and in order, because psycopg's `%s`
 /// needs that.
@@ -47,9 +51,9 @@ pub(super) const SQL: Statements = Statements {
         ON CONFLICT (id) DO UPDATE SET body = excluded.body",
     release: RELEASE,
     token_write: "
-        INSERT INTO result VALUES ($1, $2, $3)
+        INSERT INTO token_result VALUES ($1, $2, $3)
         ON CONFLICT (id) DO UPDATE SET body = excluded.body, token = excluded.token
-            WHERE result.token <= excluded.token",
+            WHERE token_result.token <= excluded.token",
 };
 
 pub(super) struct Database {
@@ -79,8 +83,42 @@ impl Database {
         install.arg(cluster.nodes.cluster.pin()?.to_string());
         install.envs(self.variables(USER));
         install.envs([cluster.endpoints_variable()?]);
-        let installed = tokio::task::spawn_blocking(move || stdout_of(&mut install)).await?;
+        let installed = printed_by(install).await;
         installed.context("cannot install the guard")?;
+        self.protect_table().await
+    }
+
+    /// Like [`protect`](Self::protect), with the guard in a baseline's folder. `guard install` would
+    /// upgrade that guard, so this follows the manual's installation with psql.
+    pub(super) async fn protect_with_baseline(
+        &mut self,
+        folder: &Path,
+        cluster: &Cluster<Epochd>,
+        settings: &Settings,
+    ) -> Result<()> {
+        let mut fetch = isolated(&settings.epochctl);
+        fetch.args(["key", "bundle"]);
+        fetch.envs([cluster.endpoints_variable()?]);
+        let chain = printed_by(fetch).await?;
+        let pin = cluster.nodes.cluster.pin()?;
+        let steps = std::fs::read_to_string(folder.join(BASELINE_GUARD))?;
+        let script = format!(
+            "CREATE SCHEMA epoch_guard AUTHORIZATION fence_owner;
+            SET ROLE fence_owner;
+            {steps}
+            SELECT epoch_guard.pin('{pin}');
+            SELECT epoch_guard.import_bundles($chain${chain}$chain$);
+            SELECT epoch_guard.allow('{WRITER}');
+            SELECT epoch_guard.configure('skew', '0');
+            RESET ROLE"
+        );
+        let installed = sqlx::raw_sql(AssertSqlSafe(script)).execute(&mut self.servers.admin);
+        let installed = installed.await;
+        installed.context("cannot install the baseline's guard")?;
+        self.protect_table().await
+    }
+
+    async fn protect_table(&mut self) -> Result<()> {
         let protect = sqlx::raw_sql("SELECT epoch_guard.protect('result', 'jobs/{id}')");
         protect.execute(&mut self.servers.admin).await?;
 
@@ -110,8 +148,15 @@ impl Database {
     }
 
     pub(super) async fn rows_with(&mut self, body: &str) -> Result<u64> {
-        let count = sqlx::query_scalar("SELECT count(*) FROM result WHERE body = $1").bind(body);
+        let count = "SELECT (SELECT count(*) FROM result WHERE body = $1)
+            + (SELECT count(*) FROM token_result WHERE body = $1)";
+        let count = sqlx::query_scalar(count).bind(body);
         let count: i64 = count.fetch_one(&mut self.servers.admin).await?;
         Ok(count.try_into()?)
     }
+}
+
+async fn printed_by(mut command: Command) -> Result<String> {
+    let printed = tokio::task::spawn_blocking(move || stdout_of(&mut command)).await??;
+    Ok(String::from_utf8(printed)?)
 }

@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_client::{Client, OpenOptions};
+use epoch_client::{Client, Grant, OpenOptions};
 use epoch_guard::postgres::{PostgresGuard, Write};
+use futures::future::try_join_all;
+use futures::{StreamExt as _, stream};
 use sqlx::PgConnection;
 
 use super::database::SQL;
-use super::{Grantor, Servers, TTL, Tally};
+use super::{Case, Grantor, RENEW_EVERY, Servers, TTL, Tally};
+use crate::job_form::JobForm;
 use crate::load::Load;
 use crate::scopes;
 use crate::system::Connection as _;
@@ -19,9 +22,34 @@ const ID_BYTES: usize = 32;
 
 /// The client through which a worker acquires its scopes.
 enum Way {
-    Epochd(Client),
-    Etcd(EtcdConnection),
+    Epochd(Client, JobForm),
+    Etcd(EtcdLease),
     LeaseTable,
+}
+
+/// The lease in etcd under which a worker creates the keys of all its jobs.
+struct EtcdLease {
+    etcd: EtcdConnection,
+    id: i64,
+    /// The time of the last renewal, on the boot clock.
+    renewed: Duration,
+}
+
+impl EtcdLease {
+    async fn open(mut etcd: EtcdConnection) -> Result<Self> {
+        let renewed = epoch_clock::boot();
+        let id = etcd.open_for(TTL).await?;
+        Ok(Self { etcd, id, renewed })
+    }
+
+    async fn renew_if_due(&mut self) -> Result<()> {
+        if epoch_clock::since(self.renewed) < RENEW_EVERY {
+            return Ok(());
+        }
+        self.renewed = epoch_clock::boot();
+        let mut answers = self.etcd.keep_alive(stream::iter([self.id])).await?;
+        answers.next().await.context("a keepalive has no answer")?
+    }
 }
 
 /// The row that a job writes, and its scope.
@@ -33,25 +61,27 @@ struct Job<'a> {
 
 pub(super) async fn start(
     servers: &Servers,
-    workers: usize,
-    body: &str,
+    case: &Case,
     tally: &Tally,
     load: &mut Load,
 ) -> Result<()> {
+    let workers = case.workers;
     let ways: Vec<_> = match &servers.grantor {
         Grantor::Epochd(cluster) => {
             let clients = std::iter::repeat_n(cluster.library_client()?, workers);
-            clients.map(Way::Epochd).collect()
+            let way = |client| Way::Epochd(client, case.form);
+            clients.map(way).collect()
         }
         Grantor::Etcd(cluster) => {
             let connections = cluster.connect(cluster.leader, workers).await?;
-            connections.into_iter().map(Way::Etcd).collect()
+            let leases = try_join_all(connections.into_iter().map(EtcdLease::open)).await?;
+            leases.into_iter().map(Way::Etcd).collect()
         }
         Grantor::LeaseTable => (0..workers).map(|_| Way::LeaseTable).collect(),
     };
     for way in ways {
         let database = servers.database.connect().await?;
-        load.spawn(work(way, database, body.to_owned(), tally.clone()));
+        load.spawn(work(way, database, case.name.clone(), tally.clone()));
     }
     Ok(())
 }
@@ -66,8 +96,10 @@ async fn work(mut way: Way, mut database: PgConnection, body: String, tally: Tal
         };
         let began = epoch_clock::boot();
         let granted = match &mut way {
-            Way::Epochd(client) => Box::pin(job.on_epochd(client, &mut database)).await?,
-            Way::Etcd(etcd) => job.on_etcd(etcd, &mut database).await?,
+            Way::Epochd(client, form) => {
+                Box::pin(job.on_epochd(client, *form, &mut database)).await?
+            }
+            Way::Etcd(lease) => job.on_etcd(lease, &mut database).await?,
             Way::LeaseTable => job.on_lease_table(&mut database).await?,
         };
         tally.record(granted - began, epoch_clock::since(began));
@@ -75,16 +107,33 @@ async fn work(mut way: Way, mut database: PgConnection, body: String, tally: Tal
     Ok(())
 }
 
-/// Each method runs the job on one system, and returns the time of the grant on the boot clock.
+/// Each method `on_…` runs the job on one system, and returns the time of the grant on the boot
+/// clock.
 impl Job<'_> {
-    async fn on_epochd(&self, client: &Client, database: &mut PgConnection) -> Result<Duration> {
+    async fn on_epochd(
+        &self,
+        client: &Client,
+        form: JobForm,
+        database: &mut PgConnection,
+    ) -> Result<Duration> {
         let scope = self.scope.parse()?;
         let request = client.hold(&scope, &"bench".parse()?, OpenOptions::new(TTL));
         let grant = request.send().await?;
         let granted = epoch_clock::boot();
+        if form == JobForm::TokenColumn {
+            self.write_with_token(grant.epoch().get(), database).await?;
+        } else {
+            self.write_under_guard(&grant, database).await?;
+        }
+        let was_open = grant.session().close().await?;
+        ensure!(was_open, "a session has ended by itself");
+        Ok(granted)
+    }
+
+    async fn write_under_guard(&self, grant: &Grant, database: &mut PgConnection) -> Result<()> {
         let certificate = grant.certificate();
         let write = Write {
-            scope: &scope,
+            scope: grant.scope(),
             certificate: Some(&certificate),
             intent: None,
             expected_revision: None,
@@ -96,24 +145,27 @@ impl Job<'_> {
             Ok::<_, sqlx::Error>(Vec::new())
         });
         written.await?;
-        let was_open = grant.session().close().await?;
-        ensure!(was_open, "a session has ended by itself");
-        Ok(granted)
+        Ok(())
+    }
+
+    async fn write_with_token(&self, token: u64, database: &mut PgConnection) -> Result<()> {
+        let write = sqlx::query(SQL.token_write).bind(self.id).bind(self.body);
+        let written = write.bind(i64::try_from(token)?).execute(database);
+        let rows = written.await?.rows_affected();
+        ensure!(rows == 1, "a write found a higher token");
+        Ok(())
     }
 
     async fn on_etcd(
         &self,
-        etcd: &mut EtcdConnection,
+        lease: &mut EtcdLease,
         database: &mut PgConnection,
     ) -> Result<Duration> {
-        let lease = etcd.open_for(TTL).await?;
-        let held = etcd.acquire(&lease, self.scope.clone()).await?;
+        lease.renew_if_due().await?;
+        let held = lease.etcd.acquire(&lease.id, self.scope.clone()).await?;
         let granted = epoch_clock::boot();
-        let write = sqlx::query(SQL.token_write).bind(self.id).bind(self.body);
-        let written = write.bind(i64::try_from(held.epoch)?).execute(database);
-        let rows = written.await?.rows_affected();
-        ensure!(rows == 1, "a write found a higher token");
-        etcd.revoke(lease).await?;
+        self.write_with_token(held.epoch, database).await?;
+        lease.etcd.release(&lease.id, held).await?;
         Ok(granted)
     }
 

@@ -19,7 +19,6 @@ const TXN: &str = "/etcdserverpb.KV/Txn";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
-const LEASE_REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 const UNLOCK: &str = "/v3lockpb.Lock/Unlock";
@@ -53,12 +52,6 @@ impl EtcdConnection {
             success: keys.iter().map(put).collect(),
         };
         self.0.call(TXN, request).await
-    }
-
-    /// Ends a lease, which deletes its keys. An unknown lease is an error.
-    pub(crate) async fn revoke(&mut self, id: i64) -> Result<()> {
-        let Empty {} = self.0.call(LEASE_REVOKE, LeaseRequest { id }).await?;
-        Ok(())
     }
 }
 
