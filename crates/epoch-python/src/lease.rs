@@ -176,7 +176,12 @@ impl NativeLease {
                 Some(Err(error)) => client.mailbox.post(granted, Err(error.into())),
                 None => client.mailbox.post(granted, Err(closed_during_wait())),
             }
-            client.mailbox.post(lost, Ok(String::new()));
+            if state.ending.is_cancelled() {
+                // Python has ended the lease, and has signalled the loss itself.
+                client.mailbox.post_quietly(lost, Ok(String::new()));
+            } else {
+                client.mailbox.post(lost, Ok(String::new()));
+            }
             if is_opening && let Ok(Ok(pending)) = timeout(OPEN_GRACE, opening).await {
                 session = Some(pending.session().clone());
             }

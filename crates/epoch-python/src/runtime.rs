@@ -3,7 +3,8 @@
 use std::io::{self, PipeReader, PipeWriter, Write as _};
 use std::mem;
 use std::os::fd::{AsRawFd as _, RawFd};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use pyo3::prelude::*;
@@ -24,26 +25,37 @@ type CallResult = (Ticket, bool, String);
 /// Results that Python has not collected yet: at most one for each ticket.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
-    results: Mutex<Vec<CallResult>>,
+    batch: Mutex<ResultBatch>,
     bell: PipeWriter,
 }
 
+#[derive(Debug, Default)]
+struct ResultBatch {
+    results: Vec<CallResult>,
+    /// Whether the bell rings for this batch. It rings once per batch, so that the pipe never fills.
+    is_announced: bool,
+}
+
 impl Mailbox {
+    /// Stores a result, and wakes the results thread.
     pub(crate) fn post(&self, ticket: Ticket, result: Result<String, ErrorDetail>) {
-        let mut results = self.results();
-        results.push(match result {
-            Ok(text) => (ticket, true, text),
-            Err(failure) => (ticket, false, failure.to_json()),
-        });
-        // Write one byte per batch of results, so that the pipe never fills. A failed write means
-        // that the reader is gone.
-        if results.len() == 1 {
+        self.post_quietly(ticket, result);
+        // Unlock before the write. The write may hand this core to the results thread, which would
+        // then spin on the lock while it holds the GIL.
+        let was_announced = mem::replace(&mut lock(&self.batch).is_announced, true);
+        if !was_announced {
+            // A failed write means that the reader is gone.
             drop((&self.bell).write_all(&[0]));
         }
     }
 
-    fn results(&self) -> MutexGuard<'_, Vec<CallResult>> {
-        lock(&self.results)
+    /// Stores a result that Python collects with the next [posted](Self::post) one.
+    pub(crate) fn post_quietly(&self, ticket: Ticket, result: Result<String, ErrorDetail>) {
+        let result = match result {
+            Ok(text) => (ticket, true, text),
+            Err(failure) => (ticket, false, failure.to_json()),
+        };
+        lock(&self.batch).results.push(result);
     }
 }
 
@@ -98,10 +110,10 @@ impl NativeRuntime {
             .thread_name("epochd")
             .enable_all()
             .build()?;
-        let results = Mutex::default();
+        let batch = Mutex::default();
         Ok(Self(PerProcess::new(Running {
             runtime,
-            mailbox: Arc::new(Mailbox { results, bell }),
+            mailbox: Arc::new(Mailbox { batch, bell }),
             bell: reader,
             transfers: OnceLock::new(),
         })))
@@ -114,7 +126,7 @@ impl NativeRuntime {
     }
 
     fn collect(&self) -> Result<Vec<CallResult>, ErrorDetail> {
-        Ok(mem::take(&mut self.0.get()?.mailbox.results()))
+        Ok(mem::take(&mut *lock(&self.0.get()?.mailbox.batch)).results)
     }
 
     /// Posts an empty result for `ticket` after `delay_ms`. With a delay of 0, results are posted
@@ -142,18 +154,37 @@ impl NativeRuntime {
 /// `__del__` method, but not this native destructor.
 #[pyclass(frozen, weakref, module = "epochd._native")]
 #[derive(Debug)]
-pub(crate) struct Tripwire(PerProcess<(Arc<Mailbox>, Ticket)>);
+pub(crate) struct Tripwire {
+    mailbox: PerProcess<Arc<Mailbox>>,
+    ticket: Ticket,
+    is_armed: AtomicBool,
+}
 
 impl Tripwire {
     pub(crate) fn new(mailbox: &Arc<Mailbox>, ticket: Ticket) -> Self {
-        Self(PerProcess::new((Arc::clone(mailbox), ticket)))
+        Self {
+            mailbox: PerProcess::new(Arc::clone(mailbox)),
+            ticket,
+            is_armed: AtomicBool::new(true),
+        }
+    }
+}
+
+#[pymethods]
+impl Tripwire {
+    /// Returns the ticket, which now never gets a result.
+    fn disarm(&self) -> Ticket {
+        self.is_armed.store(false, Ordering::Relaxed);
+        self.ticket
     }
 }
 
 impl Drop for Tripwire {
     fn drop(&mut self) {
-        if let Ok((mailbox, ticket)) = self.0.get() {
-            mailbox.post(*ticket, Ok(String::new()));
+        if *self.is_armed.get_mut()
+            && let Ok(mailbox) = self.mailbox.get()
+        {
+            mailbox.post(self.ticket, Ok(String::new()));
         }
     }
 }

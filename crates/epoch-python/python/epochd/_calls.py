@@ -59,6 +59,10 @@ class Calls:
         """Returns an object that, when it is freed, schedules `step` in the results thread."""
         return self.runtime.tripwire(self._ticket_for(step))
 
+    def disarm(self, tripwire: _native.Tripwire) -> None:
+        """Drops the tripwire's step, so that freeing the tripwire wakes no thread."""
+        del self._replies[tripwire.disarm()]
+
     def _ticket_for(self, step: Callable[[], None]) -> int:
         ticket, reply = self.expect()
         reply.then(step)

@@ -17,7 +17,7 @@ from ._drivers import is_disconnect
 from ._errors import ABORTED, GrantLost, Superseded, UsageError
 from ._gateway.ending import raise_ending
 from ._grant import Grant
-from ._lease import Lease, release, release_async
+from ._lease import Lease, release, release_async, wait_for_all, wait_for_all_async
 from ._session import RELEASE_SECONDS
 from ._transactions import Transactions
 
@@ -93,7 +93,7 @@ class Hold:
             return
         admitted = lease.transactions
         loss = _end(lease, error)
-        release([lease], _release_timeout(error))
+        wait_for_all([lease.released], _release_timeout(error))
         if attempt := _attempt_to_ask(lease):
             attempt.ask()
         _raise_explained_loss(lease, loss, error)
@@ -145,7 +145,7 @@ class Hold:
             return _nothing()
 
         async def finish() -> None:
-            await release_async([lease], _release_timeout(error))
+            await wait_for_all_async([lease.released], _release_timeout(error))
             if attempt := _attempt_to_ask(lease):
                 await attempt.ask_async()
             _raise_explained_loss(lease, loss, None if was_cancelled_by_loss else error)

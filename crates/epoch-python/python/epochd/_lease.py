@@ -53,7 +53,6 @@ class Lease:
     """
 
     _session: Session
-    _tripwire: weakref.ref[_native.Tripwire]
 
     def __init__(
         self, cluster: Cluster, arguments: GrantArguments, attempt: Attempt | None
@@ -85,6 +84,8 @@ class Lease:
         self.over = Reply()
         #: This reply is settled when the scope is released, or is kept for an open transaction.
         self.released = Reply()
+        #: A weak reference. Ctrl-C may free the tripwire before `tripwire` has stored it here.
+        self._tripwire: Callable[[], _native.Tripwire | None] = lambda: None
         self._process_id = os.getpid()
         self._is_ended = self._is_in_doubt = self._has_left = self._was_kept = False
         self._has_session = self._detaches = False
@@ -397,10 +398,13 @@ class Lease:
             if is_callers and is_wanted and not self._is_other_attempt(session):
                 self._take_over(session)
                 return
-        turn = Reply()
-        turn.then(functools.partial(self._acquire, caller, is_exit_handler))
         # A resume acquires nothing, so no release can be in its way.
         closing = [each for each in sessions if each.is_ended and not self.is_resumed]
+        if not closing:
+            self._acquire(caller, is_exit_handler)
+            return
+        turn = Reply()
+        turn.then(functools.partial(self._acquire, caller, is_exit_handler))
         when_closed(closing, turn.settle)
         if not turn.done():
             calls().post(turn.settle, int(RELEASE_SECONDS * 1000))
@@ -451,6 +455,8 @@ class Lease:
         if self._has_left:
             return
         self._has_left = True
+        if tripwire := self._tripwire():
+            calls().disarm(tripwire)
         if self.attempt is not None:
             self.attempt.unwatch(self._outlive)
         self._announce_loss()

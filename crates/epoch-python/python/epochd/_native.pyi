@@ -45,7 +45,8 @@ class Runtime:
     def tripwire(self, ticket: int) -> Tripwire: ...
 
 @final
-class Tripwire: ...
+class Tripwire:
+    def disarm(self) -> int: ...
 
 @final
 class Client:

@@ -20,11 +20,12 @@ class Reply(Future[str]):
     """A result that threads, greenlets and tasks can all wait for. It cannot be cancelled.
 
     Ctrl-C can leave the lock of a plain `Future` held, and the results thread would then block
-    forever. So no method here takes that lock. As a consequence, a callback may run twice.
+    forever. So a reply has no such lock. As a consequence, a callback may run twice.
     """
 
     def __init__(self) -> None:
-        super().__init__()
+        # Skip `Future.__init__`: it only makes the lock and the state that this class replaces, and
+        # each grant needs a dozen replies.
         self._outcome: str | BaseException | None = None
         self._callbacks: set[Callable[[], object]] = set()
 
@@ -66,6 +67,15 @@ class Reply(Future[str]):
 
     def cancel(self) -> bool:
         return False
+
+    def cancelled(self) -> bool:
+        return False
+
+    def running(self) -> bool:
+        return not self.done()
+
+    def __repr__(self) -> str:
+        return f"<Reply {'settled' if self.done() else 'pending'}>"
 
     def done(self) -> bool:
         return self._outcome is not None

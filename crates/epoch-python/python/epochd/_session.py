@@ -155,6 +155,8 @@ class Session:
         self.is_ended, self.kept_since = True, None
         self.transactions, self.barriers = Transactions(), []
         expires = is_working and self.arguments.lock_delay > 0
+        # Signal the loss before the release, after which another worker may hold the scope.
+        self._pass_notice_on()
         self.native.end("detach" if self.is_detached else "expire" if expires else "release")
 
     def _pass_notice_on(self) -> None:
