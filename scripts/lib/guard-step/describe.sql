@@ -3,6 +3,13 @@
 SET search_path = pg_catalog;
 SET jit = off;
 
+-- The objects that a step keeps only for calls in flight, and that the source therefore lacks. A function
+-- counts only if it runs with its caller's rights, and no other role may call it.
+CREATE TEMP VIEW retired AS
+    SELECT classoid, objoid FROM pg_description WHERE description LIKE 'Retired:%' AND NOT EXISTS (
+        SELECT FROM pg_proc WHERE (tableoid, oid) = (classoid, objoid)
+            AND (prosecdef OR cardinality(proacl) IS DISTINCT FROM 1));
+
 -- Every object that was created in this database; oids below 16384 are the system's. The list comes
 -- from pg_depend, because each object depends on something, if only on its schema. So it also has kinds
 -- of objects that `definitions` does not describe. Internal parts, such as a table's row type, are left
@@ -15,6 +22,8 @@ CREATE TEMP VIEW created AS
         UNION SELECT tableoid, oid FROM pg_default_acl
         EXCEPT SELECT classid, objid FROM pg_depend WHERE deptype = 'i' AND objsubid = 0
             AND objid NOT IN (SELECT seqrelid FROM pg_sequence)
+        EXCEPT TABLE retired
+        EXCEPT SELECT classid, objid FROM pg_depend WHERE deptype = 'a' AND (refclassid, refobjid) IN (TABLE retired)
     ) objects, pg_identify_object(classid, objid, 0)
     WHERE identity !~ '\mpg_(temp|toast)';
 
@@ -35,7 +44,7 @@ DECLARE
 BEGIN
     EXECUTE format($query$
         SELECT jsonb_agg(fields ORDER BY fields)
-        FROM (SELECT to_jsonb(r) - 'applied_at' - 'log_cnt' AS fields FROM (TABLE %s) r) rows
+        FROM (SELECT to_jsonb(r) - '{applied_at,log_cnt,first_xmin,inherited}'::text[] AS fields FROM (TABLE %s) r) rows
     $query$, relation) INTO content;
     content := replace(content, epoch_guard.database_id()::text, 'database_id()');
     content := replace(content, epoch_guard.copy_id()::text, 'copy_id()');

@@ -9,20 +9,17 @@ WHERE is_routine AND aspect = 'definition' AND in_source IS NOT NULL ORDER BY na
 \echo 'SET LOCAL check_function_bodies = DEFAULT;'
 
 CREATE TEMP VIEW missing_grant AS
-    SELECT name, (parse_ident(name, false))[2] AS bare_name, grantee
+    SELECT grantee
     FROM difference, aclexplode(in_source::aclitem[])
     WHERE is_routine AND aspect = 'privileges'
         AND grantee NOT IN (SELECT had.grantee FROM aclexplode(in_steps::aclitem[]) had);
 
-SELECT format('CALL epoch_guard.allow_added(%s);', string_agg(DISTINCT quote_literal(bare_name), ', '))
-FROM missing_grant WHERE grantee = :'writer'::regrole HAVING count(*) > 0;
-
-SELECT $step$DO $$
+-- allow() and allow_gateway() grant what is missing. The roles are those that may call `known`.
+SELECT format($step$DO $$
 BEGIN
-    PERFORM epoch_guard.allow_gateway(a.grantee::regrole)
+    PERFORM epoch_guard.%s(a.grantee::regrole)
     FROM epoch_guard.objects o, aclexplode(o.acl) a
-    WHERE o.name = 'begin_call' AND a.grantee NOT IN (0, o.owner);
-END $$;$step$
-WHERE EXISTS (
-    SELECT name FROM missing_grant WHERE grantee = :'gateway'::regrole
-    EXCEPT SELECT name FROM missing_grant WHERE grantee = :'writer'::regrole);
+    WHERE o.name = %L AND a.grantee NOT IN (0, o.owner);
+END $$;$step$, allow, known)
+FROM (VALUES ('allow', 'admit', :'writer'), ('allow_gateway', 'begin_call', :'gateway')) kinds (allow, known, role)
+WHERE role::regrole IN (SELECT grantee FROM missing_grant);

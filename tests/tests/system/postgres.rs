@@ -2,17 +2,27 @@
 //! tested in `conformance`.
 
 mod arrivals;
+mod bulk;
+mod bystanders;
 mod command_line;
+mod database;
+mod durability;
 mod first_use;
 mod migrations;
+mod overrides;
+mod partitions;
 mod patience;
 mod protect;
 mod restore;
 mod retention;
+mod rewrites;
+mod routine;
 mod situations;
 mod source;
 mod trust;
+mod upgrade;
 mod verify;
+mod waits;
 
 use anyhow::{Context as _, Result};
 use base64::Engine as _;

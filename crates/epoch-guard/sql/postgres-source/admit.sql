@@ -7,8 +7,8 @@
 -- An admission stores the transaction's id in `fence.admitted_by`, where the triggers of
 -- protect.sql look for it. A replay does not store it.
 --
---   admit -> admit_known                         a known certificate, and no intent
---         -> try_admit -> decide -> lock_fence   every other case
+--   admit -> admit_known                              a known certificate, and no intent
+--         -> try_admit -> admit_write -> pass_fence   every other case, and admit_at_once()
 
 -- Admits one write to `scope` in the caller's transaction, and locks the fence until that transaction
 -- ends. If `replayed` is true, the intent took effect before: skip the write, and commit. This function
@@ -50,13 +50,17 @@ BEGIN
     IF NOT epoch_guard.announce_first(epoch_guard.mark(hash)) THEN
         PERFORM epoch_guard.announce(epoch_guard.mark(hash));
     END IF;
+    IF NOT epoch_guard.may_have_fence(scope) THEN
+        RETURN NULL;
+    END IF;
     UPDATE epoch_guard.fence f
     SET revision = f.revision OPERATOR(pg_catalog.+) 1, admitted_by = pg_catalog.pg_current_xact_id(),
         admitted_in = epoch_guard.now_ms()
     WHERE f.scope OPERATOR(pg_catalog.=) scope AND hash OPERATOR(pg_catalog.=) ANY (f.verified)
         AND f.holder IS NOT NULL
         AND f.revision OPERATOR(pg_catalog.=) coalesce(expected_revision, f.revision)
-        AND f.verified_under OPERATOR(pg_catalog.=) epoch_guard.verified_now()
+        AND f.verified_under OPERATOR(pg_catalog.=) ((TABLE epoch_guard.cache_key)
+            OPERATOR(pg_catalog.#) pg_catalog.pg_sequence_last_value('epoch_guard.generation'))
     RETURNING f.revision, f.verified_until INTO revision, until;
     -- Check the certificate's expiry after the update, because the wait for the row's lock may have
     -- been long.
@@ -82,76 +86,57 @@ CREATE FUNCTION epoch_guard.try_admit(
 ) RETURNS record LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off AS $$
 BEGIN
-    IF length(payload_sha256) <> 32 OR payload IS NOT NULL AND payload_sha256 IS NOT NULL THEN
-        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'payload',
-            'payload_sha256 does not have 32 bytes, or comes with a payload',
-            'give the payload or its SHA-256');
-    END IF;
-    RETURN epoch_guard.decide(certificate, scope, intent,
-        coalesce(payload_sha256, sha256(convert_to(coalesce(payload, ''), 'UTF8'))),
-        expected_revision);
+    RETURN epoch_guard.admit_write(
+        certificate, scope, intent, payload, expected_revision, payload_sha256, at_once => false);
 END $$;
 
 -- Checks the certificate against the fence, and then replays, refuses or admits the write. All results
--- are NULL if the wait for the fence's lock timed out.
-CREATE FUNCTION epoch_guard.decide(
-    certificate text, scope text, intent text, payload_sha256 bytea, expected_revision bigint,
-    OUT replayed boolean, OUT revision bigint, OUT outcome bytea
+-- are NULL if pass_fence() has not locked the fence.
+CREATE FUNCTION epoch_guard.admit_write(
+    certificate text, scope text, intent text, payload text, expected_revision bigint, payload_sha256 bytea,
+    at_once boolean, OUT replayed boolean, OUT revision bigint, OUT outcome bytea
 ) LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 DECLARE
-    hash CONSTANT bytea := sha256(convert_to(certificate, 'UTF8'));
-    locked record;
-    raised boolean;
+    config CONSTANT epoch_guard.config := epoch_guard.pinned_config();
+    passed record;
     fence epoch_guard.fence;
     recorded epoch_guard.intent;
     facts jsonb;
 BEGIN
-    IF intent IS NOT NULL AND NOT epoch_guard.is_name(intent, 256) THEN
+    IF length(payload_sha256) <> 32 OR payload IS NOT NULL AND payload_sha256 IS NOT NULL THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'payload',
+            'payload_sha256 does not have 32 bytes, or comes with a payload',
+            'give the payload or its SHA-256');
+    ELSIF intent IS NOT NULL AND NOT epoch_guard.is_name(intent, 256) THEN
         PERFORM epoch_guard.require_name('intent', intent, 256);
     END IF;
-    IF NOT epoch_guard.announce_first(epoch_guard.mark(hash)) THEN
-        PERFORM epoch_guard.announce(epoch_guard.mark(hash));
+    payload_sha256 := coalesce(payload_sha256, sha256(convert_to(coalesce(payload, ''), 'UTF8')));
+    passed := epoch_guard.pass_fence(
+        certificate, scope, 'write', config, intent, payload_sha256, at_once, counts_write => true);
+    IF passed.raised IS NULL THEN
+        RETURN;
     END IF;
-    -- If the certificate is cached, lock the fence here. That saves reading the settings for
-    -- lock_fence().
-    SELECT * INTO fence FROM epoch_guard.fence f
-    WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = epoch_guard.verified_now()
-    FOR UPDATE;
-    IF (fence.verified_until > clock_timestamp()) IS NOT TRUE THEN
-        SELECT * INTO locked FROM epoch_guard.lock_fence(
-            certificate, scope, 'write', epoch_guard.pinned_config(), intent, payload_sha256,
-            at_once => false);
-        IF locked.raised IS NULL THEN
-            RETURN;
-        END IF;
-        fence := locked.fence;
-        raised := locked.raised;
-    END IF;
-    replayed := false;
+    fence := passed.fence;
     revision := fence.revision + 1;
     IF intent IS NOT NULL THEN
-        INSERT INTO epoch_guard.intent VALUES (scope, intent, fence.intents + 1, revision,
-            pg_current_xact_id(), clock_timestamp(), payload_sha256)
-        ON CONFLICT ON CONSTRAINT intent_pkey DO NOTHING;
-        IF NOT FOUND THEN
-            recorded := epoch_guard.replace_if_expired(ROW(scope, intent, fence.intents + 1, revision,
-                pg_current_xact_id(), clock_timestamp(), payload_sha256, NULL));
-        END IF;
+        recorded := epoch_guard.record_intent(ROW(scope, intent, fence.intents + 1, revision,
+            pg_current_xact_id(), clock_timestamp(), payload_sha256, NULL));
     END IF;
 
     -- Check for a replay before the expected revision, because the intent's first write has raised the
     -- revision.
-    IF fence.holder IS NOT NULL AND recorded.payload_sha256 = payload_sha256 THEN
-        replayed := true;
+    replayed := (fence.holder IS NOT NULL AND recorded.payload_sha256 = payload_sha256) IS TRUE;
+    IF replayed THEN
         revision := recorded.revision;
         outcome := recorded.outcome;
+        PERFORM epoch_guard.store_fence(fence) WHERE passed.is_known IS NOT TRUE;
         RETURN;
     ELSIF fence.holder IS NULL OR recorded.intent IS NOT NULL
         OR expected_revision <> fence.revision THEN
         facts := jsonb_build_object('operation', 'write', 'scope', scope, 'intent', intent,
             'holder', fence.holder, 'incarnation', fence.incarnation, 'epoch', fence.epoch,
-            'raises_fence', raised IS TRUE);
+            'raises_fence', passed.raised);
         PERFORM epoch_guard.demand(fence.holder IS NOT NULL, 'holderless',
             'the certificate has no holder, and is good for barriers only',
             'write with the certificate of a grant', facts);
@@ -164,15 +149,18 @@ BEGIN
             format('the content is at revision %s, not %s', fence.revision, expected_revision),
             'read again and redo the change on what is there', facts || jsonb_build_object(
                 'expected_revision', expected_revision, 'revision', fence.revision));
+    ELSIF passed.inserted THEN
+        RETURN;
     END IF;
 
-    UPDATE epoch_guard.fence f SET revision = revision, admitted_in = epoch_guard.now_ms(),
-        intents = f.intents + (intent IS NOT NULL)::integer, admitted_by = pg_current_xact_id()
-    WHERE f.scope = scope;
-    IF intent IS NOT NULL AND fence.intents % 64 = 63 THEN
-        PERFORM epoch_guard.forget_intents(scope, fence.intents + 1, epoch_guard.pinned_config());
+    fence.revision := revision;
+    fence.intents := fence.intents + (intent IS NOT NULL)::integer;
+    fence.admitted_by := pg_current_xact_id();
+    PERFORM epoch_guard.store_fence(fence);
+    IF intent IS NOT NULL AND fence.intents % 64 = 0 THEN
+        PERFORM epoch_guard.forget_intents(scope, fence.intents, config);
     END IF;
-    IF epoch_guard.is_sweep_due() THEN
-        PERFORM epoch_guard.request_sweep();
+    IF passed.is_known AND epoch_guard.is_sweep_due() THEN
+        PERFORM epoch_guard.request_commit_work();
     END IF;
 END $$;

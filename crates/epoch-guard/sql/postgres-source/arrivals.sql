@@ -35,6 +35,11 @@ CREATE SEQUENCE epoch_guard.arrival_cutoff MINVALUE 0;
 
 CREATE SEQUENCE epoch_guard.examined_triggers MINVALUE -9223372036854775808;
 
+-- The names under which tables were protected. Triggers follow a renamed table, so the status needs
+-- these names to notice that another table has taken its place. Like `seen_trigger`, it has no key.
+CREATE TABLE epoch_guard.protected_name (name text COLLATE "C" NOT NULL);
+ALTER TABLE epoch_guard.protected_name REPLICA IDENTITY FULL;
+
 -- Examines new triggers, for protect() and `epochctl guard install`. If rows have arrived without their
 -- fences, it raises `config.generation`. That invalidates all cached certificates, which would
 -- otherwise pass without being checked against the new cutoff.
@@ -48,6 +53,9 @@ BEGIN
         SELECT ctid FROM epoch_guard.seen_trigger s WHERE NOT EXISTS (
             SELECT FROM pg_trigger t WHERE t.oid = s.trigger AND t.xmin = s.written_by)
         FOR UPDATE SKIP LOCKED));
+    INSERT INTO epoch_guard.protected_name
+    SELECT target::regclass::text FROM epoch_guard.insert_triggers JOIN pg_class c ON c.oid = target
+    WHERE NOT relispartition AND relpersistence <> 't' EXCEPT TABLE epoch_guard.protected_name;
 END $$;
 
 -- Records the unseen triggers, and returns whether rows have arrived. `renewed` lists the tables whose
@@ -57,7 +65,8 @@ DECLARE
     -- Read the view once. Otherwise a trigger that appeared later would be recorded unexamined.
     unseen CONSTANT epoch_guard.unseen_triggers[] :=
         ARRAY(SELECT u FROM epoch_guard.unseen_triggers u ORDER BY u.trigger);
-    hash CONSTANT bigint := hashtextextended(unseen::text, 0);
+    hash bigint;
+    examined bigint;
     filled oid[];
 BEGIN
     IF cardinality(unseen) = 0 THEN
@@ -67,13 +76,19 @@ BEGIN
         -- trigger would wrongly look unseen.
         RETURN false;
     END IF;
+    hash := hashtextextended(unseen::text, 0);
     filled := ARRAY(SELECT u.target FROM unnest(unseen) u
         WHERE NOT (u.target = ANY (renewed) AND age(u.written_by) <= 0) AND epoch_guard.has_earlier_rows(u));
-    IF hash <> (SELECT last_value FROM epoch_guard.examined_triggers) THEN
+    examined := (SELECT last_value FROM epoch_guard.examined_triggers);
+    -- The hash is stored inverted if no rows had arrived. Rows that the tables have now are then the
+    -- work of that examination's transaction, which is still open or has rolled back.
+    IF examined = ~hash THEN
+        filled := '{}';
+    ELSIF examined <> hash THEN
         -- Do not add `skew` to the cutoff, so that a grant made right after protect() can write.
         PERFORM epoch_guard.raise_cutoff('epoch_guard.arrival_cutoff', epoch_guard.to_ms(clock_timestamp()))
         WHERE filled <> '{}';
-        PERFORM setval('epoch_guard.examined_triggers', hash);
+        PERFORM setval('epoch_guard.examined_triggers', CASE WHEN filled = '{}' THEN ~hash ELSE hash END);
     END IF;
     INSERT INTO epoch_guard.seen_trigger
     SELECT u.*, coalesce(substring(epoch_guard.given_template(u.trigger) FROM '^[^{}]*'), ''),
@@ -87,35 +102,54 @@ END $$;
 -- Whether the table may have rows that are older than its trigger. A table that was created as a
 -- partition of a protected table has no such rows. The query recognises that case in pg_attribute: the
 -- entries for a user column and for a system column were written by the same command. ATTACH PARTITION,
--- in contrast, rewrites the entries of the user columns.
+-- in contrast, rewrites the entries of the user columns. A temporary table does not count: almost any
+-- role can create one, and no other session can write to it.
 CREATE FUNCTION epoch_guard.has_earlier_rows(unseen epoch_guard.unseen_triggers) RETURNS boolean
 LANGUAGE sql AS $$
-    SELECT pg_relation_size(unseen.target) > 0 AND NOT EXISTS (
+    SELECT CASE WHEN relpersistence <> 't' THEN pg_relation_size(unseen.target) > 0 END AND NOT EXISTS (
         SELECT FROM pg_trigger t
             JOIN pg_trigger original ON original.oid = t.tgparentid AND original.xmin <> t.xmin
             JOIN pg_attribute own ON own.attrelid = t.tgrelid AND own.attnum > 0 AND own.xmin = t.xmin
             JOIN pg_attribute system ON system.attrelid = t.tgrelid AND system.attname = 'ctid'
         WHERE t.oid = unseen.trigger AND own.xmin = system.xmin AND own.cmin = system.cmin)
+    FROM pg_class WHERE oid = unseen.target
 $$;
+
+-- A partitioned table's trigger. It examines an attached partition before its first row, which would
+-- afterwards look as if it had arrived. Every name is schema-qualified, because no search_path is set.
+CREATE FUNCTION epoch_guard.note_first_row() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF pg_catalog.pg_relation_size(TG_RELID) OPERATOR(pg_catalog.=) 0 THEN
+        PERFORM epoch_guard.note_tables();
+    END IF;
+    RETURN NEW;
+END $$;
 
 -- The tables that were unprotected before the guard's first write. Rows that were loaded into them
 -- meanwhile may come from another database.
 CREATE TABLE epoch_guard.opened (target oid PRIMARY KEY);
 
--- Records the table in `opened` if the guard has no fences yet. unprotect() calls it.
+-- Records the table in `opened` if the guard has no fences yet, and forgets its name. unprotect()
+-- calls it. Every role may, so this and note_protect() check what the caller has done to the table.
 CREATE FUNCTION epoch_guard.note_unprotect(target regclass) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO epoch_guard.opened
     SELECT epoch_guard.table_tree($1) WHERE NOT EXISTS (SELECT FROM epoch_guard.fence)
-    ON CONFLICT DO NOTHING
+    ON CONFLICT DO NOTHING;
+    DELETE FROM epoch_guard.protected_name WHERE name IN (
+        SELECT member::text FROM epoch_guard.table_tree($1) member JOIN pg_class c ON c.oid = member
+        WHERE pg_has_role(session_user, relowner, 'MEMBER'));
 $$;
 
 -- Gives the whole database a cutoff if a subscription feeds the table, or if the table is in `opened`
 -- and has rows before the guard's first write. protect() calls it.
 CREATE FUNCTION epoch_guard.note_protect(target regclass) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT epoch_guard.expect_cutoff()
-    WHERE EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = $1)
-        OR $1 IN (TABLE epoch_guard.opened) AND pg_relation_size($1) > 0
-            AND NOT EXISTS (SELECT FROM epoch_guard.fence)
+    SELECT epoch_guard.expect_cutoff() FROM pg_class c
+    WHERE c.oid = $1 AND relpersistence <> 't'
+        AND EXISTS (SELECT FROM pg_trigger t
+            WHERE tgrelid = $1 AND tgfoid = 'epoch_guard.refuse_change'::regproc AND age(t.xmin) <= 0)
+        AND (EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = $1)
+            OR $1 IN (TABLE epoch_guard.opened) AND pg_relation_size($1) > 0
+                AND NOT EXISTS (SELECT FROM epoch_guard.fence))
 $$;

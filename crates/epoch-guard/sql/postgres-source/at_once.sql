@@ -8,7 +8,7 @@
 -- They return no row if a challenge is open, bundles are missing, the fence is locked, or the call
 -- would fail. The library then calls needs_bundles() and challenge(), and then admit() or advance().
 --
--- Rows are locked with NOWAIT, not with lock_timeout. If a lock_timeout expires between two waits for
+-- A locked row is not awaited even briefly. If a lock_timeout expires between two waits for
 -- one row, PostgreSQL reports a cancelled statement, which no handler here may catch. So the time-out
 -- applies only to an insert that races with a scope's first write.
 --
@@ -21,29 +21,10 @@ CREATE FUNCTION epoch_guard.admit_at_once(
 ) RETURNS TABLE (replayed boolean, revision bigint, outcome bytea) ROWS 1
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET lock_timeout = '20ms' AS $$
-DECLARE
-    locked record;
-    decision record;
 BEGIN
-    locked := epoch_guard.lock_fence(
-        certificate, scope, 'write', epoch_guard.pinned_config(), NULL, NULL, at_once => true);
-    IF locked.raised IS NULL THEN
-        RETURN;
-    END IF;
-    -- The rest follows admit(). The fence is already locked, and has cached the certificate.
-    replayed := false;
-    revision := CASE WHEN intent IS NULL
-        THEN epoch_guard.admit_known(certificate, scope, expected_revision) END;
-    IF revision IS NULL THEN
-        decision := epoch_guard.try_admit(
-            certificate, scope, intent, NULL, expected_revision, payload_sha256);
-        replayed := decision.replayed;
-        revision := decision.revision;
-        outcome := decision.outcome;
-    END IF;
-    IF revision IS NOT NULL THEN
-        RETURN NEXT;
-    END IF;
+    RETURN QUERY SELECT * FROM epoch_guard.admit_write(
+        certificate, scope, intent, NULL, expected_revision, payload_sha256, at_once => true) w
+    WHERE w.revision IS NOT NULL;
 EXCEPTION WHEN OTHERS THEN
     RETURN;
 END $$;
@@ -53,7 +34,6 @@ RETURNS TABLE (raised boolean, incarnation uuid, epoch bigint) ROWS 1
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET lock_timeout = '20ms' AS $$
 BEGIN
-    PERFORM epoch_guard.announce(epoch_guard.mark(sha256(convert_to(certificate, 'UTF8'))));
     RETURN QUERY SELECT l.raised, (l.fence).incarnation, (l.fence).epoch FROM epoch_guard.lock_fence(
         certificate, scope, 'barrier', epoch_guard.pinned_config(), NULL, NULL, at_once => true) l
     WHERE l.raised IS NOT NULL;

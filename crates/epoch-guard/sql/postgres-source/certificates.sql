@@ -13,16 +13,13 @@ CREATE TYPE epoch_guard.claims AS (
     scope text, incarnation uuid, epoch bigint, origin text, holder text, valid_until timestamptz
 );
 
--- Returns the certificate's claims, or raises a refusal. lock_fence() checks their scope and epoch.
-CREATE FUNCTION epoch_guard.verify(certificate text, config epoch_guard.config)
-RETURNS epoch_guard.claims LANGUAGE plpgsql AS $$
+-- Parses a certificate, and verifies nothing. Refuses it if the guard has no valid bundle.
+CREATE FUNCTION epoch_guard.read_certificate(
+    certificate text, config epoch_guard.config, OUT parts epoch_guard.part[], OUT payload jsonb
+) LANGUAGE plpgsql AS $$
 DECLARE
     import CONSTANT text := 'import the cluster''s bundles with `epochctl guard install`';
     needs_bundles CONSTANT jsonb := '{"needs_bundles": true}';
-    trusted CONSTANT uuid := config.bundle ->> 'incarnation';
-    parts epoch_guard.part[];
-    payload jsonb;
-    claims epoch_guard.claims;
 BEGIN
     certificate := epoch_guard.trimmed(certificate);
     IF (certificate <> '') IS NOT TRUE THEN
@@ -40,7 +37,15 @@ BEGIN
     END IF;
     parts := epoch_guard.parts_of(certificate, 'epoch+jwt');
     payload := epoch_guard.decode_object(parts[1].payload);
+END $$;
 
+-- Returns the certificate's claims, or raises a refusal. pass_fence() checks their scope and epoch.
+CREATE FUNCTION epoch_guard.verify(parts epoch_guard.part[], payload jsonb, config epoch_guard.config)
+RETURNS epoch_guard.claims LANGUAGE plpgsql AS $$
+DECLARE
+    trusted CONSTANT uuid := config.bundle ->> 'incarnation';
+    claims epoch_guard.claims;
+BEGIN
     -- If the key is unknown, the cluster may have been restored since, which replaces all keys. The
     -- certificate's incarnation is not verified yet, and is read here only to choose the clearer
     -- refusal.
@@ -58,7 +63,9 @@ BEGIN
             format('the certificate is not from the cluster %s', config.cluster), 'check the pin');
     END IF;
     claims := epoch_guard.read_claims(payload);
+    -- A certificate's only audience may be the challenge that it answers, which standing() checks.
     IF (CASE WHEN config.audience IS NULL THEN NOT payload ? 'aud'
+            OR payload #> '{aud,1}' IS NULL AND epoch_guard.answer_in(payload) IS NOT NULL
         ELSE payload -> 'aud' ? config.audience END) IS NOT TRUE THEN
         PERFORM epoch_guard.reject('audience', 'the certificate is for another audience',
             CASE WHEN config.audience IS NULL THEN 'ask for one without an audience'
@@ -69,7 +76,7 @@ BEGIN
         PERFORM epoch_guard.refuse_if_void(claims.incarnation, trusted);
         PERFORM epoch_guard.reject('unknown_incarnation',
             format('incarnation %s is above the bundle''s %s', claims.incarnation, trusted),
-            import, needs_bundles);
+            'import the cluster''s bundles with `epochctl guard install`', '{"needs_bundles": true}');
     END IF;
     RETURN claims;
 END $$;

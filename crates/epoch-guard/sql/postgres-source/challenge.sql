@@ -14,6 +14,11 @@ CREATE TABLE epoch_guard.proof (
     start_id bigint NOT NULL
 );
 
+CREATE FUNCTION epoch_guard.record_proof(scope text, epoch bigint, cutoff bigint) RETURNS void LANGUAGE sql AS $$
+    INSERT INTO epoch_guard.proof VALUES ($1, $2, $3, epoch_guard.start_id()) ON CONFLICT (scope) DO UPDATE
+    SET epoch = excluded.epoch, cutoff = excluded.cutoff, start_id = excluded.start_id
+$$;
+
 -- Returns the challenge that a client should answer before it presents this certificate, or NULL. The
 -- answer is a certificate of the same grant that has the challenge as an additional audience.
 --
@@ -30,11 +35,7 @@ DECLARE
 BEGIN
     -- Return no challenge on a standby, which is read-only, because an answer given now would not count
     -- after the standby's promotion. Also return none if the fence has cached the certificate.
-    IF current_setting('transaction_read_only') = 'on' OR EXISTS (
-        SELECT FROM epoch_guard.fence f, epoch_guard.config c
-        WHERE f.scope = scope AND sha256(convert_to(certificate, 'UTF8')) = ANY (f.verified)
-            AND c.single AND f.verified_under = c.generation # epoch_guard.start_id()
-    ) THEN
+    IF current_setting('transaction_read_only') = 'on' OR epoch_guard.is_verified(certificate, scope) THEN
         RETURN NULL;
     END IF;
     SELECT * INTO config FROM epoch_guard.config c WHERE c.single;
@@ -50,25 +51,15 @@ CREATE FUNCTION epoch_guard.challenge_for(cutoff bigint) RETURNS text LANGUAGE s
         sha256(int8send(epoch_guard.start_id()) || int8send(cutoff))), 22)
 $$;
 
--- Calls standing_at() with the right cutoff. A certificate that answers a challenge must match the
--- latest challenge, so it is checked against `cutoff`. Any other certificate is checked only against
--- the cutoff of its own scope.
-CREATE FUNCTION epoch_guard.standing(payload jsonb, config epoch_guard.config, cutoff bigint)
-RETURNS text LANGUAGE plpgsql AS $$
-BEGIN
-    IF epoch_guard.answer_in(payload) IS NULL THEN
-        cutoff := epoch_guard.scope_cutoff(payload #>> '{fence,scope}', config);
-    END IF;
-    RETURN epoch_guard.standing_at(payload, config, cutoff);
-END $$;
-
 -- Returns a grant's standing, which says whether a successor may exist that the fence does not show:
 --   ended      the grant had already ended at the last reseed
 --   unproven   the grant may have been replaced, and its successor's fence may have been lost
 --   restarted  the certificate predates a clean restart, so a fence can have been lost only if the
 --              server was restarted on a copy of its files
 --   good       no successor's fence can have been lost
-CREATE FUNCTION epoch_guard.standing_at(payload jsonb, config epoch_guard.config, cutoff bigint)
+-- An answer to a challenge must match `cutoff`, the latest of any scope. For any other certificate, only
+-- its own scope's cutoff counts.
+CREATE FUNCTION epoch_guard.standing(payload jsonb, config epoch_guard.config, cutoff bigint)
 RETURNS text LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 DECLARE
@@ -79,6 +70,7 @@ BEGIN
     IF answer IS NOT NULL THEN
         RETURN CASE answer WHEN epoch_guard.challenge_for(cutoff) THEN 'good' ELSE 'unproven' END;
     END IF;
+    cutoff := epoch_guard.scope_cutoff(payload #>> '{fence,scope}', config);
     SELECT p.start_id INTO proven_in FROM epoch_guard.proof p
     WHERE p.scope = payload #>> '{fence,scope}' AND p.cutoff >= cutoff
         AND p.epoch = epoch_guard.as_integer(payload #> '{fence,epoch}');
@@ -103,18 +95,12 @@ END $$;
 CREATE FUNCTION epoch_guard.require_standing(
     standing text, claims epoch_guard.claims, cutoff bigint, facts jsonb
 ) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    challenge text;
-    fresh_from timestamptz;
 BEGIN
     IF standing = 'ended' THEN
         PERFORM epoch_guard.refuse('EPOCH_SUPERSEDED', 'reseeded',
             format('the grant of epoch %s had ended when the guard was reseeded', claims.epoch),
             'stop and save your work; do not retry', facts);
     ELSIF standing = 'unproven' THEN
-        challenge := epoch_guard.challenge_for(cutoff);
-        fresh_from :=
-            to_timestamp(epoch_guard.scope_cutoff(claims.scope, epoch_guard.pinned_config()) / 1000 + 1);
         PERFORM epoch_guard.refuse('NOT_READY', 'reseed',
             format('this database may lack fences (a restore, copy, crash, failover, new guard or newly '
                 || 'protected rows), so the grant of epoch %s must prove that it is still held',
@@ -122,13 +108,14 @@ BEGIN
             format('present once the certificate from `epochctl certify SCOPE --epoch %s --audience %s` '
                 || '(beside the grant''s own audience), or retry with one issued after %s, which '
                 || '`epochctl run` puts into EPOCH_CERT_FILE; if the cluster gives none, stop '
-                || 'and save your work', claims.epoch, challenge, fresh_from),
-            facts || jsonb_build_object('challenge', challenge));
+                || 'and save your work', claims.epoch, epoch_guard.challenge_for(cutoff),
+                to_timestamp(epoch_guard.scope_cutoff(claims.scope, epoch_guard.pinned_config()) / 1000 + 1)),
+            facts || jsonb_build_object('challenge', epoch_guard.challenge_for(cutoff)));
     END IF;
 END $$;
 
 -- Returns a certificate's payload WITHOUT verifying it, or NULL if it is unreadable. No write is
--- admitted on this alone: lock_fence() verifies the same certificate.
+-- admitted on this alone: pass_fence() verifies the same certificate.
 CREATE FUNCTION epoch_guard.unverified(certificate text) RETURNS jsonb LANGUAGE plpgsql AS $$
 BEGIN
     RETURN convert_from(epoch_guard.from_base64url(split_part(left(certificate, 8200), '.', 2)),

@@ -56,28 +56,11 @@ BEGIN
 END $$;
 
 -- Returns the 32 comb entries for a scalar: 8 rounds, each with one entry from each block. The sum is
--- doubled before each round, so the highest bits come first.
+-- doubled before each round, so the highest bits come first. Bit j of index c is bit 32j + c of the scalar.
 CREATE FUNCTION epoch_guard.addends(key bytea, scalar numeric) RETURNS epoch_guard.addend[]
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
-    indexes CONSTANT integer[] := epoch_guard.comb(scalar);
-    numbers integer[] := '{}';
-BEGIN
-    FOR c IN REVERSE 7..0 LOOP
-        numbers := numbers
-            || ARRAY[indexes[c], 256 + indexes[8 + c], 512 + indexes[16 + c], 768 + indexes[24 + c]];
-    END LOOP;
-    RETURN array_remove(ARRAY(
-        SELECT (SELECT e.addend FROM epoch_guard.comb_entry e
-            WHERE e.public_key = key AND e.number = wanted.number)
-        FROM unnest(numbers) WITH ORDINALITY wanted (number, place) ORDER BY wanted.place), NULL);
-END $$;
-
--- Splits a scalar below 2^256 into 32 indexes. Bit j of index c is bit 32j + c of the scalar.
-CREATE FUNCTION epoch_guard.comb(scalar numeric) RETURNS integer[]
-LANGUAGE plpgsql IMMUTABLE AS $$
-DECLARE
-    indexes integer[];
+    numbers integer[];
     w bigint[];
 BEGIN
     FOR j IN 0..7 LOOP
@@ -85,10 +68,13 @@ BEGIN
         scalar := div(scalar, 4294967296);
     END LOOP;
     FOR c IN 0..31 LOOP
-        indexes[c] := (w[0] >> c & 1) | (w[1] >> c & 2) | (w[2] >> c & 4) | (w[3] >> c & 8)
-            | (w[4] >> c & 16) | (w[5] >> c & 32) | (w[6] >> c & 64) | (w[7] >> c & 128);
+        numbers[4 * (7 - c % 8) + c / 8] := c / 8 * 256 + ((w[0] >> c & 1) | (w[1] >> c & 2) | (w[2] >> c & 4)
+            | (w[3] >> c & 8) | (w[4] >> c & 16) | (w[5] >> c & 32) | (w[6] >> c & 64) | (w[7] >> c & 128));
     END LOOP;
-    RETURN indexes;
+    RETURN array_remove(ARRAY(
+        SELECT (SELECT e.addend FROM epoch_guard.comb_entry e
+            WHERE e.public_key = key AND e.number = wanted.number)
+        FROM unnest(numbers) WITH ORDINALITY wanted (number, place) ORDER BY wanted.place), NULL);
 END $$;
 
 -- Computes and stores a key's comb, unless it is stored already or the key is not a point of the curve.

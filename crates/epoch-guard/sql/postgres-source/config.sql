@@ -4,10 +4,9 @@
 -- one generation only (fence.sql). Otherwise a certificate would keep passing after its key was
 -- retired, or after the owner demanded more signatures.
 
--- Returns an id that differs in every restored dump and every copy of the database. The id cannot
--- change during a connection, so IMMUTABLE lets a cached plan keep it. This function and timeline()
--- come first because they are defaults of columns of `config`.
-CREATE FUNCTION epoch_guard.database_id() RETURNS bigint LANGUAGE plpgsql IMMUTABLE AS $$
+-- Returns an id that differs in every restored dump and every copy of the database. This function and
+-- timeline() come first because they are defaults of columns of `config`.
+CREATE FUNCTION epoch_guard.database_id() RETURNS bigint LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN (
         SELECT ('x' || left(encode(sha256(convert_to(concat_ws(' ',
@@ -17,9 +16,8 @@ BEGIN
     );
 END $$;
 
--- Returns the WAL timeline, which changes with a point-in-time recovery or a promotion. IMMUTABLE is
--- safe, because the function fails on a standby, so no value from before a promotion is cached.
-CREATE FUNCTION epoch_guard.timeline() RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
+-- Returns the WAL timeline, which changes with a point-in-time recovery or a promotion.
+CREATE FUNCTION epoch_guard.timeline() RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
     RETURN left(pg_walfile_name(pg_current_wal_lsn()), 8);
 END $$;
@@ -28,7 +26,7 @@ CREATE TABLE epoch_guard.config (
     single boolean PRIMARY KEY DEFAULT true CHECK (single),
     -- The generation rises with each change of this row, which invalidates all cached certificates.
     generation bigint NOT NULL DEFAULT 1,
-    -- These two columns are read only when a guard is upgraded from SQL step 6: see is_seeded().
+    -- These two columns are read only when a guard is upgraded from SQL step 6.
     database_id bigint NOT NULL DEFAULT epoch_guard.database_id(),
     timeline text NOT NULL DEFAULT epoch_guard.timeline(),
 
@@ -73,6 +71,13 @@ BEGIN
     RETURN config;
 END $$;
 
+-- One row, whose xmin changes only if the guard's data is loaded anew. The table has no unique index, so
+-- that pg_repack and its like, which give each row a new xmin, skip it. While the row has `first_xmin`,
+-- copy_id() uses `inherited` instead: the xmin by which an upgraded guard was known before.
+CREATE TABLE epoch_guard.birth (single boolean NOT NULL DEFAULT true, first_xmin xid, inherited xid);
+CREATE INDEX ON epoch_guard.birth (single);
+ALTER TABLE epoch_guard.birth REPLICA IDENTITY FULL;
+
 -- A copy of `config.generation` that is cheaper for a write to read. It is set just before a change of
 -- `config` commits. If that commit fails, the copy differs from the column, and writes take the slow
 -- path.
@@ -85,7 +90,7 @@ BEGIN
     -- this function to a table that the role owns. That table's column types could then run the role's
     -- code with the rights of the guard's owner.
     IF TG_RELID = 'epoch_guard.config'::regclass THEN
-        PERFORM setval('epoch_guard.generation', NEW.generation);
+        PERFORM setval('epoch_guard.generation', NEW.generation), epoch_guard.make_durable();
     END IF;
     RETURN NULL;
 END $$;

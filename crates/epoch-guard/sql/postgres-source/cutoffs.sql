@@ -26,10 +26,14 @@ CREATE UNLOGGED TABLE epoch_guard.witness (copy_id bigint NOT NULL);
 -- The database copies and WAL timelines in which the guard has run before.
 CREATE TABLE epoch_guard.lineage (copy_id bigint NOT NULL, timeline text);
 
--- Returns the latest cutoff of any scope. Challenges and proofs refer to this cutoff. The function also
--- looks for rows that have arrived without their fences (arrivals.sql), because restoring a table's
--- dump creates its triggers without a call of protect().
+-- Returns the latest cutoff of any scope. Challenges and proofs refer to this cutoff. The first call after
+-- a restore, copy, crash or promotion sets it. The function also looks for rows that have arrived without
+-- their fences (arrivals.sql), because a table's dump creates its triggers without a call of protect().
 CREATE FUNCTION epoch_guard.cutoff(config epoch_guard.config) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    checked CONSTANT bigint := pg_sequence_last_value('epoch_guard.checked_start');
+    due regclass;
+    ms bigint;
 BEGIN
     IF epoch_guard.examine_triggers('{}') THEN
         -- Invalidate the cached certificates, as note_tables() does. SKIP LOCKED keeps this writer from
@@ -37,34 +41,6 @@ BEGIN
         UPDATE epoch_guard.config c SET generation = c.generation + 1
         WHERE c.single = (SELECT free.single FROM epoch_guard.config free FOR UPDATE SKIP LOCKED);
     END IF;
-    RETURN greatest(
-        epoch_guard.database_cutoff(config), pg_sequence_last_value('epoch_guard.arrival_cutoff'));
-END $$;
-
--- Returns the cutoff of one scope. Call it after cutoff(). If the scope has been written only
--- through overrides, its rows exist without a holder's fence, just as after a restore. So the time
--- of the first override counts as a cutoff too, unless a reseed has followed it.
-CREATE FUNCTION epoch_guard.scope_cutoff(scope text, config epoch_guard.config) RETURNS bigint
-LANGUAGE plpgsql AS $$
-#variable_conflict use_variable
-BEGIN
-    RETURN greatest(
-        epoch_guard.last_cutoff(config.trust_failover),
-        (SELECT max(s.cutoff) FROM epoch_guard.seen_trigger s
-            WHERE s.cutoff > 0 AND starts_with(scope, s.prefix)),
-        (SELECT epoch_guard.to_ms(f.raised_at) FROM epoch_guard.fence f
-            WHERE f.scope = scope AND f.origin = 'override'
-                AND epoch_guard.to_ms(f.raised_at) > coalesce(config.floor_epoch >> 10, 0)));
-END $$;
-
--- Returns the cutoff of the whole database, or 0 if there is none. The first call after a restore,
--- copy, crash or promotion sets the cutoff.
-CREATE FUNCTION epoch_guard.database_cutoff(config epoch_guard.config) RETURNS bigint LANGUAGE plpgsql AS $$
-DECLARE
-    checked CONSTANT bigint := pg_sequence_last_value('epoch_guard.checked_start');
-    due regclass;
-    ms bigint;
-BEGIN
     IF checked IS DISTINCT FROM epoch_guard.start_id() THEN
         ms := epoch_guard.to_ms(clock_timestamp() + config.skew);
         due := epoch_guard.cutoff_due();
@@ -82,7 +58,24 @@ BEGIN
         PERFORM epoch_guard.raise_cutoff(due, ms) WHERE due IS NOT NULL;
         PERFORM setval('epoch_guard.checked_start', epoch_guard.start_id());
     END IF;
-    RETURN epoch_guard.last_cutoff(config.trust_failover);
+    RETURN greatest(
+        epoch_guard.last_cutoff(config.trust_failover), pg_sequence_last_value('epoch_guard.arrival_cutoff'));
+END $$;
+
+-- Returns the cutoff of one scope. Call it after cutoff(). If the scope has been written only
+-- through overrides, its rows exist without a holder's fence, just as after a restore. So the time
+-- of the first override counts as a cutoff too, unless a reseed has followed it.
+CREATE FUNCTION epoch_guard.scope_cutoff(scope text, config epoch_guard.config) RETURNS bigint
+LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+BEGIN
+    RETURN greatest(
+        epoch_guard.last_cutoff(config.trust_failover),
+        (SELECT max(s.cutoff) FROM epoch_guard.seen_trigger s
+            WHERE s.cutoff > 0 AND starts_with(scope, s.prefix)),
+        CASE WHEN epoch_guard.may_have_fence(scope) THEN (SELECT epoch_guard.to_ms(f.raised_at)
+            FROM epoch_guard.fence f WHERE f.scope = scope AND f.origin = 'override'
+                AND epoch_guard.to_ms(f.raised_at) > coalesce(config.floor_epoch >> 10, 0)) END);
 END $$;
 
 -- Returns the sequence whose cutoff the next writer must raise, or NULL if no fences can have been
@@ -126,7 +119,7 @@ END $$;
 -- Writes the `witness` row, so that the next clean restart needs no new cutoff. Call it after cutoff().
 CREATE FUNCTION epoch_guard.leave_witness() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    IF NOT EXISTS (SELECT FROM epoch_guard.witness WHERE copy_id = epoch_guard.copy_id()) THEN
+    IF NOT EXISTS (SELECT FROM epoch_guard.witness WHERE copy_id = (SELECT epoch_guard.copy_id())) THEN
         INSERT INTO epoch_guard.witness VALUES (epoch_guard.copy_id());
         INSERT INTO epoch_guard.lineage
         SELECT epoch_guard.copy_id(), epoch_guard.timeline_if_known()
@@ -134,40 +127,32 @@ BEGIN
     END IF;
 END $$;
 
--- Initialises a new guard, which has no fences. If the database already has rows, this sets a cutoff,
--- so that grants that have ended by now cannot write.
-CREATE PROCEDURE epoch_guard.begin_anew() LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT epoch_guard.leave_witness(), setval('epoch_guard.checked_start', epoch_guard.start_id());
-    SELECT epoch_guard.raise_cutoff('epoch_guard.copy_cutoff', epoch_guard.to_ms(clock_timestamp()))
-    WHERE EXISTS (
-        -- Oids below 16384 belong to the system's tables.
-        SELECT FROM pg_class
-        WHERE CASE WHEN relkind = 'r' AND oid >= 16384 AND relnamespace <> 'epoch_guard'::regnamespace
-            THEN pg_relation_size(oid) > 0 END);
-    SELECT epoch_guard.expect_cutoff() WHERE EXISTS (SELECT FROM pg_subscription_rel);
-$$;
-
--- Returns an id that differs in a restored dump, a copied database and a logical replica. The id cannot
--- change during a connection, so IMMUTABLE lets a cached plan keep it.
-CREATE FUNCTION epoch_guard.copy_id() RETURNS bigint LANGUAGE plpgsql IMMUTABLE AS $$
+-- Returns an id that differs in a restored dump, a copied database and a logical replica.
+CREATE FUNCTION epoch_guard.copy_id() RETURNS bigint LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    born xid;
 BEGIN
+    SELECT CASE WHEN xmin = first_xmin THEN inherited ELSE xmin END INTO born FROM epoch_guard.birth WHERE single;
+    IF NOT FOUND THEN
+        -- This transaction's snapshot is older than the table `birth`.
+        born := (SELECT xmin FROM epoch_guard.migration WHERE version = 1);
+    END IF;
     RETURN hashtextextended(concat_ws(' ',
-        (SELECT oid FROM pg_database WHERE datname = current_database()),
-        'epoch_guard.fence'::regclass::oid,
-        (SELECT xmin FROM epoch_guard.migration WHERE version = 1)), 0);
+        (pg_get_object_address('database', ARRAY[current_database()::text], '{}')).objid,
+        'epoch_guard.fence'::regclass::oid, born), 0);
 END $$;
 
 -- Returns an id that differs whenever copy_id() does, and also after each server start and on each
--- standby. The id cannot change during a connection, so the function is IMMUTABLE.
+-- standby. The crash of a single backend does not change it, and loses no fence: see make_durable().
 CREATE FUNCTION epoch_guard.start_id() RETURNS bigint
-LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     RETURN hashtextextended(
         encode(timestamptz_send(pg_postmaster_start_time()), 'hex'), epoch_guard.copy_id());
 END $$;
 
 -- Returns timeline(), or NULL if a managed service forbids reading it.
-CREATE FUNCTION epoch_guard.timeline_if_known() RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE FUNCTION epoch_guard.timeline_if_known() RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
     RETURN epoch_guard.timeline();
 EXCEPTION WHEN OTHERS THEN

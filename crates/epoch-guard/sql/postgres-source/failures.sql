@@ -190,17 +190,3 @@ CREATE FUNCTION epoch_guard.has_open_call(scope text, intent text) RETURNS boole
 BEGIN
     RETURN EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = scope AND c.resolved IS NULL AND c.intent = intent);
 END $$;
-
--- Deletes the expired failures of one batch (sweep.sql).
-CREATE FUNCTION epoch_guard.sweep_failures(page bigint, config epoch_guard.config) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    expired CONSTANT timestamptz := epoch_guard.ago(config.intent_age);
-BEGIN
-    DELETE FROM epoch_guard.failure WHERE ctid = ANY (ARRAY(
-        SELECT f.ctid FROM epoch_guard.failure f
-        WHERE epoch_guard.is_in_batch(f.ctid, page) AND f.used_at <= expired
-            AND (epoch_guard.live_intent(f.scope, f.intent)).intent IS NULL
-            AND NOT epoch_guard.has_open_call(f.scope, f.intent)
-        FOR UPDATE SKIP LOCKED));
-END $$;

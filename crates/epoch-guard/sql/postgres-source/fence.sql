@@ -21,7 +21,7 @@ CREATE TABLE epoch_guard.fence (
     revision bigint NOT NULL DEFAULT 0,
     intents bigint NOT NULL DEFAULT 0,
     -- The cache of verified certificates: `verified` has the hashes of this grant's certificates. They
-    -- count while verified_now() equals `verified_under`, and until `verified_until`.
+    -- count while `verified_under` matches the view cache_key, and until `verified_until`.
     verified_under bigint NOT NULL,
     verified_until timestamptz NOT NULL,
     verified bytea[] NOT NULL,
@@ -42,7 +42,8 @@ CREATE VIEW epoch_guard.fences AS
     SELECT scope, incarnation, epoch, holder, revision, raised_at
     FROM epoch_guard.fence, (SELECT) read_only;
 
--- Verifies the certificate, locks the scope's fence, and raises it or refuses. It repeats
+-- Verifies the certificate, and locks the scope's fence or refuses. Returns the fence as it must be
+-- stored. The caller stores it, so that a write updates the row once. The function repeats
 -- epoch_core::decide_advance, in this order:
 --   1. If the fence has cached the certificate, the function only takes the lock.
 --   2. Any other certificate must verify (certificates.sql), and be for this scope.
@@ -50,20 +51,22 @@ CREATE VIEW epoch_guard.fences AS
 --   4. An epoch below the fence is refused. Without a fence, the floors decide (forgetting.sql).
 --   5. If fences may have been lost, the grant must prove that it is held (challenge.sql).
 --   6. A higher epoch raises the fence. An equal one must be of the same grant.
--- `intent` and `payload_sha256` only serve to word a refusal. With `at_once` (at_once.sql), `raised`
--- is also NULL if the client should first import bundles or answer a challenge.
-CREATE FUNCTION epoch_guard.lock_fence(
-    certificate text, scope text, operation text, config epoch_guard.config,
-    intent text, payload_sha256 bytea, at_once boolean, OUT fence epoch_guard.fence, OUT raised boolean
+-- A scope's first fence is `inserted` here. With `counts_write`, that row already counts the caller's
+-- write. `intent` and `payload_sha256` also serve to word a refusal. With `at_once` (at_once.sql),
+-- `raised` is also NULL if the client should first import bundles or answer a challenge.
+CREATE FUNCTION epoch_guard.pass_fence(
+    certificate text, scope text, operation text, config epoch_guard.config, intent text,
+    payload_sha256 bytea, at_once boolean, counts_write boolean,
+    OUT fence epoch_guard.fence, OUT raised boolean, OUT inserted boolean, OUT is_known boolean
 ) LANGUAGE plpgsql SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
     hash CONSTANT bytea := sha256(convert_to(certificate, 'UTF8'));
-    -- Mixing in start_id() invalidates the certificates that were cached before the server's start.
-    generation CONSTANT bigint := config.generation # epoch_guard.start_id();
-    claims epoch_guard.claims;
-    payload jsonb;
+    looked_up CONSTANT text := CASE WHEN epoch_guard.may_have_fence(scope) THEN scope END;
+    seen record;
+    signed record;
     answer text;
+    claims epoch_guard.claims;
     cutoff bigint;
     standing text;
     locked record;
@@ -71,42 +74,42 @@ DECLARE
     detail jsonb;
     recorded boolean;
 BEGIN
-    raised := false;
-    IF at_once THEN
+    SELECT k.key # config.generation AS key, f.scope, f.origin, f.verified, f.verified_under INTO seen
+    FROM epoch_guard.cache_key k LEFT JOIN epoch_guard.fence f ON f.scope = looked_up;
+    IF hash = ANY (seen.verified) AND seen.verified_under = seen.key THEN
+        IF NOT epoch_guard.announce_first(epoch_guard.mark(hash)) THEN
+            PERFORM epoch_guard.announce(epoch_guard.mark(hash));
+        END IF;
+        IF at_once THEN
+            PERFORM FROM epoch_guard.fence f WHERE f.scope = scope FOR UPDATE NOWAIT;
+        END IF;
         SELECT * INTO fence FROM epoch_guard.fence f
-        WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = generation
-        FOR UPDATE NOWAIT;
-    ELSE
-        SELECT * INTO fence FROM epoch_guard.fence f
-        WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = generation
-        FOR UPDATE;
-    END IF;
-    IF fence.verified_until > clock_timestamp() THEN
-        RETURN;
+        WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = seen.key FOR UPDATE;
+        is_known := fence.verified_until > clock_timestamp();
+        IF is_known THEN
+            raised := false;
+            RETURN;
+        END IF;
     END IF;
 
     IF NOT epoch_guard.is_name(scope, 512) THEN
         PERFORM epoch_guard.require_name('scope', scope, 512);
     END IF;
     facts := jsonb_build_object('operation', operation, 'scope', scope, 'intent', intent);
-    payload := epoch_guard.unverified(certificate);
-    answer := epoch_guard.answer_in(payload);
-    IF at_once THEN
-        -- Check for a challenge or an expired bundle first, so that no signature is verified in vain.
-        cutoff := epoch_guard.cutoff(config);
-        standing := epoch_guard.standing(payload, config, cutoff);
-        IF standing <> 'good' OR epoch_guard.as_time(config.bundle -> 'exp') <= clock_timestamp() THEN
-            raised := NULL;
+    cutoff := epoch_guard.cutoff(config);
+    BEGIN
+        signed := epoch_guard.read_certificate(certificate, config);
+        answer := epoch_guard.answer_in(signed.payload);
+        -- A certificate from after the server's start and every cutoff needs none of standing()'s queries.
+        standing := CASE WHEN answer IS NULL AND seen.origin IS DISTINCT FROM 'override'
+            AND epoch_guard.issued_ms(signed.payload)
+                > greatest(cutoff, epoch_guard.to_ms(pg_postmaster_start_time() + config.skew))
+            AND NOT epoch_guard.had_ended(signed.payload -> 'fence', config)
+            THEN 'good' ELSE epoch_guard.standing(signed.payload, config, cutoff) END;
+        IF at_once AND (standing <> 'good' OR epoch_guard.as_time(config.bundle -> 'exp') <= clock_timestamp()) THEN
             RETURN;
         END IF;
-    END IF;
-    -- If a certificate's only audience is the challenge that it answers, let verify() accept that
-    -- audience. standing() checks the challenge.
-    IF config.audience IS NULL AND payload #> '{aud,1}' IS NULL THEN
-        config.audience := answer;
-    END IF;
-    BEGIN
-        claims := epoch_guard.verify(certificate, config);
+        claims := epoch_guard.verify(signed.parts, signed.payload, config);
     EXCEPTION WHEN SQLSTATE 'ZE000' THEN
         GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
         PERFORM epoch_guard.refuse(detail ->> 'reason', detail ->> 'check', detail ->> 'message',
@@ -121,26 +124,33 @@ BEGIN
             'present the certificate of the scope that you write to', facts);
     END IF;
 
-    IF NOT at_once THEN
-        cutoff := epoch_guard.cutoff(config);
-        standing := epoch_guard.standing(payload, config, cutoff);
+    -- Announce the verified epoch, as superseded() reads it.
+    PERFORM CASE WHEN NOT epoch_guard.announce_first(mark) THEN epoch_guard.announce(mark) END FROM unnest(
+        ARRAY[-claims.epoch, epoch_guard.mark(int8send(-claims.epoch) || convert_to(scope, 'UTF8'))]) mark;
+    IF seen.scope IS NOT NULL THEN
+        SELECT * INTO fence FROM epoch_guard.fence f WHERE f.scope = scope FOR UPDATE SKIP LOCKED;
     END IF;
-    fence := ROW(scope, NULL, epoch_guard.now_ms(), 0, 0, generation, claims.valid_until, ARRAY[hash],
-        claims.incarnation, claims.epoch, clock_timestamp(), claims.origin, claims.holder);
-    IF at_once THEN
-        PERFORM epoch_guard.announce_epoch(scope, claims.epoch);
-        PERFORM FROM epoch_guard.fence f WHERE f.scope = scope FOR UPDATE NOWAIT;
-        locked := epoch_guard.take_fence(fence);
-    ELSE
-        -- The second argument says whether this wait may terminate a stalled holder's transaction. A
-        -- grant that will be refused below must not do that.
-        locked := epoch_guard.await_fence(fence, standing IN ('good', 'restarted'));
+    IF fence.scope IS NULL THEN
+        IF at_once AND seen.scope IS NOT NULL THEN
+            RETURN;
+        END IF;
+        fence := ROW(scope, CASE WHEN counts_write THEN pg_current_xact_id() END, epoch_guard.now_ms(),
+            counts_write::integer, (counts_write AND intent IS NOT NULL)::integer, seen.key, claims.valid_until,
+            ARRAY[hash], claims.incarnation, claims.epoch, clock_timestamp(), claims.origin, claims.holder);
+        IF at_once THEN
+            locked := epoch_guard.take_fence(fence);
+        ELSE
+            -- The second argument says whether this wait may terminate a stalled holder's transaction.
+            -- A grant that will be refused below must not do that.
+            locked := epoch_guard.await_fence(fence, standing IN ('good', 'restarted'));
+        END IF;
+        fence := locked.fence;
+        inserted := locked.inserted;
+        IF inserted IS NULL THEN
+            RETURN;
+        END IF;
     END IF;
-    fence := locked.fence;
-    raised := locked.inserted;
-    IF raised IS NULL THEN
-        RETURN;
-    END IF;
+    raised := inserted IS TRUE;
     IF (claims.valid_until > clock_timestamp()) IS NOT TRUE THEN
         PERFORM epoch_guard.reject('expired',
             'the certificate expired during the wait for the fence',
@@ -159,50 +169,64 @@ BEGIN
     ELSIF raised OR fence.origin = 'override' THEN
         PERFORM epoch_guard.require_above_floors(claims, facts);
     END IF;
-    PERFORM epoch_guard.require_standing(standing, claims, cutoff, facts);
-    IF answer IS NOT NULL THEN
-        INSERT INTO epoch_guard.proof VALUES (scope, claims.epoch, cutoff, epoch_guard.start_id())
-        ON CONFLICT ON CONSTRAINT proof_pkey DO UPDATE
-        SET epoch = excluded.epoch, cutoff = excluded.cutoff, start_id = excluded.start_id;
+    IF standing <> 'good' THEN
+        PERFORM epoch_guard.require_standing(standing, claims, cutoff, facts);
+    ELSIF answer IS NOT NULL THEN
+        PERFORM epoch_guard.record_proof(scope, claims.epoch, cutoff);
     END IF;
-    PERFORM epoch_guard.leave_witness();
-    -- Make this commit durable, because a raised fence must survive a crash.
-    IF current_setting('synchronous_commit') = 'off' THEN
-        PERFORM set_config('synchronous_commit', 'local', true);
-    END IF;
-    IF claims.epoch > coalesce(pg_sequence_last_value('epoch_guard.newest_epoch'), 0) THEN
-        PERFORM setval('epoch_guard.newest_epoch', claims.epoch);
-    END IF;
-    IF epoch_guard.is_sweep_due() THEN
-        PERFORM epoch_guard.request_sweep();
-    END IF;
+    PERFORM epoch_guard.leave_witness(), epoch_guard.request_commit_work(), CASE
+        WHEN claims.epoch > coalesce(pg_sequence_last_value('epoch_guard.newest_epoch'), 0)
+        THEN setval('epoch_guard.newest_epoch', claims.epoch) END;
 
-    IF raised THEN
+    IF inserted THEN
+        fence.admitted_by := NULL;
+        fence.revision := 0;
+        fence.intents := 0;
         RETURN;
     ELSIF (claims.incarnation, claims.epoch) > (fence.incarnation, fence.epoch) THEN
         raised := true;
-        UPDATE epoch_guard.fence f SET incarnation = claims.incarnation, epoch = claims.epoch,
-            origin = claims.origin, holder = claims.holder, raised_at = clock_timestamp(),
-            admitted_by = NULL, verified = ARRAY[hash], verified_under = generation,
-            verified_until = claims.valid_until, admitted_in = epoch_guard.now_ms()
-        WHERE f.scope = scope RETURNING f.* INTO fence;
+        fence := ROW(scope, NULL, NULL, fence.revision, fence.intents, NULL, NULL, '{}',
+            claims.incarnation, claims.epoch, clock_timestamp(), claims.origin, claims.holder);
     ELSIF (claims.origin, claims.holder) IS DISTINCT FROM (fence.origin, fence.holder) THEN
         PERFORM epoch_guard.refuse('EPOCH_FORKED', 'fork',
             format('epoch %s was admitted here for another grant', claims.epoch),
             'stop and call an operator: disks or machines were rolled back', facts);
-    ELSE
-        -- Cache another certificate of the same grant. The cache keeps up to 16 certificates, and all
-        -- of them expire when the earliest one does.
-        IF fence.verified_under <> generation
-            OR fence.verified_until <= clock_timestamp() THEN
-            fence.verified := '{}';
-            fence.verified_until := NULL;
-        END IF;
-        UPDATE epoch_guard.fence f SET
-            verified = hash || (array_remove(fence.verified, hash))[1:15],
-            verified_under = generation, admitted_in = epoch_guard.now_ms(),
-            verified_until = least(fence.verified_until, claims.valid_until)
-        WHERE f.scope = scope RETURNING f.* INTO fence;
+    ELSIF fence.verified_under <> seen.key OR fence.verified_until <= clock_timestamp() THEN
+        fence.verified := '{}';
+        fence.verified_until := NULL;
+    END IF;
+    -- The cache keeps up to 16 certificates of the grant, and all of them expire when the earliest does.
+    fence.verified := hash || (array_remove(fence.verified, hash))[1:15];
+    fence.verified_under := seen.key;
+    fence.verified_until := least(fence.verified_until, claims.valid_until);
+END $$;
+
+-- Stores a fence that this transaction has locked.
+CREATE FUNCTION epoch_guard.store_fence(fence epoch_guard.fence) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE epoch_guard.fence f SET admitted_by = fence.admitted_by, admitted_in = epoch_guard.now_ms(),
+        revision = fence.revision, intents = fence.intents, verified_under = fence.verified_under,
+        verified_until = fence.verified_until, verified = fence.verified, incarnation = fence.incarnation,
+        epoch = fence.epoch, raised_at = fence.raised_at, origin = fence.origin, holder = fence.holder
+    WHERE f.scope = fence.scope;
+END $$;
+
+-- Passes the fence and stores it, for callers that admit no write here: a barrier, and the ledger.
+CREATE FUNCTION epoch_guard.lock_fence(
+    certificate text, scope text, operation text, config epoch_guard.config,
+    intent text, payload_sha256 bytea, at_once boolean, OUT fence epoch_guard.fence, OUT raised boolean
+) LANGUAGE plpgsql AS $$
+DECLARE
+    passed CONSTANT record := epoch_guard.pass_fence(
+        certificate, scope, operation, config, intent, payload_sha256, at_once, counts_write => false);
+BEGIN
+    fence := passed.fence;
+    raised := passed.raised;
+    IF passed.is_known AND operation = 'barrier' THEN
+        -- The commit that raised the fence may have been cancelled while it waited for the standby.
+        PERFORM epoch_guard.request_commit_work();
+    ELSIF raised IS NOT NULL AND (passed.inserted OR passed.is_known) IS NOT TRUE THEN
+        PERFORM epoch_guard.store_fence(fence);
     END IF;
 END $$;
 
@@ -210,16 +234,39 @@ END $$;
 CREATE FUNCTION epoch_guard.take_fence(
     first epoch_guard.fence, OUT fence epoch_guard.fence, OUT inserted boolean
 ) LANGUAGE plpgsql AS $$
+DECLARE
+    place text;
 BEGIN
     LOOP
         -- Before a scope's first write there is no row to lock, so the insert serves as the lock.
-        INSERT INTO epoch_guard.fence AS f SELECT (first).* ON CONFLICT DO NOTHING RETURNING f.* INTO fence;
+        INSERT INTO epoch_guard.fence SELECT (first).* ON CONFLICT DO NOTHING
+        RETURNING set_config('epochd.new_fence', ctid::text, true) INTO place;
         inserted := FOUND;
+        fence := first;
         EXIT WHEN inserted;
         SELECT * INTO fence FROM epoch_guard.fence f WHERE f.scope = first.scope FOR UPDATE;
         -- Retry if a sweep has deleted the fence between the insert and the select.
         EXIT WHEN FOUND;
     END LOOP;
+END $$;
+
+-- Returns false if the scope has no fence and looking for one would harm a SERIALIZABLE transaction.
+-- There, a lookup locks a page of the index, and conflicts with the first write of every neighbouring
+-- scope. An insert locks no page, so probe_fence() tries one and rolls it back. For the same reason,
+-- require_admission() finds a new fence by its ctid, which take_fence() leaves in epochd.new_fence.
+CREATE FUNCTION epoch_guard.may_have_fence(scope text) RETURNS boolean LANGUAGE sql AS $$
+    SELECT pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.<>) 'serializable'
+        OR epoch_guard.probe_fence(scope)
+$$;
+
+CREATE FUNCTION epoch_guard.probe_fence(scope text) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '20ms' AS $$
+BEGIN
+    INSERT INTO epoch_guard.fence VALUES (scope, NULL, NULL, 0, 0, 0, now(), '{}',
+        '00000000-0000-0000-0000-000000000000', 0, now(), '') ON CONFLICT DO NOTHING;
+    RAISE USING ERRCODE = CASE WHEN FOUND THEN 'no_data_found' ELSE 'unique_violation' END;
+EXCEPTION WHEN OTHERS THEN
+    RETURN SQLSTATE <> 'P0002';
 END $$;
 
 -- The barrier: raises the fence without a write. It does not allow the transaction to change protected
@@ -242,18 +289,17 @@ CREATE FUNCTION epoch_guard.try_advance(
 ) LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off AS $$
 BEGIN
-    PERFORM epoch_guard.announce(epoch_guard.mark(sha256(convert_to(certificate, 'UTF8'))));
     SELECT l.raised, (l.fence).incarnation, (l.fence).epoch INTO raised, incarnation, epoch
     FROM epoch_guard.lock_fence(
         certificate, scope, 'barrier', epoch_guard.pinned_config(), NULL, NULL, at_once => false) l;
 END $$;
 
--- Returns the value that `fence.verified_under` must have for its cached certificates to count: the
--- generation XOR start_id(). So a restart or a copy of the database also invalidates the caches.
-CREATE FUNCTION epoch_guard.verified_now() RETURNS bigint LANGUAGE sql AS $$
-    SELECT epoch_guard.start_id()
-        OPERATOR(pg_catalog.#) pg_catalog.pg_sequence_last_value('epoch_guard.generation')
-$$;
+-- A fence's cached certificates count while `verified_under` equals this key XOR the generation. The key
+-- changes with a restart, a copy or a reload of the database. A view costs a write less than start_id().
+CREATE VIEW epoch_guard.cache_key AS
+    SELECT hashtextextended(concat_ws(' ', encode(timestamptz_send(pg_postmaster_start_time()), 'hex'),
+        (pg_get_object_address('database', ARRAY[current_database()::text], '{}')).objid,
+        (SELECT xmin FROM epoch_guard.birth WHERE single LIMIT 1)), 0) AS key;
 
 -- Whether the scope's fence has cached the certificate, and neither the certificate nor the bundle has
 -- expired. If so, a client can skip needs_bundles() and challenge(), which cost as much as admit().
@@ -263,9 +309,11 @@ LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off AS $$
 #variable_conflict use_variable
 BEGIN
-    PERFORM FROM epoch_guard.fence f, epoch_guard.config c
-    WHERE f.scope = scope AND sha256(convert_to(certificate, 'UTF8')) = ANY (f.verified)
-        AND c.single AND f.verified_under = c.generation # epoch_guard.start_id()
-        AND f.verified_until - c.skew > clock_timestamp();
+    IF epoch_guard.may_have_fence(scope) THEN
+        PERFORM FROM epoch_guard.fence f, epoch_guard.config c
+        WHERE f.scope = scope AND sha256(convert_to(certificate, 'UTF8')) = ANY (f.verified)
+            AND c.single AND f.verified_under = c.generation # (TABLE epoch_guard.cache_key)
+            AND f.verified_until - c.skew > clock_timestamp();
+    END IF;
     RETURN FOUND;
 END $$;

@@ -217,16 +217,3 @@ BEGIN
     DELETE FROM epoch_guard.proof WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM epoch_guard.proof WHERE scope = ANY (scopes) FOR UPDATE SKIP LOCKED));
 END $$;
-
--- Deletes the resolved calls of one batch, if they are older than the `after` of their scope's
--- forget rule.
-CREATE FUNCTION epoch_guard.sweep_calls(page bigint) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    now_ms CONSTANT bigint := epoch_guard.agreed_now_ms();
-BEGIN
-    DELETE FROM epoch_guard.call WHERE ctid = ANY (ARRAY(
-        SELECT c.ctid FROM epoch_guard.call c
-        WHERE epoch_guard.is_in_batch(c.ctid, page)
-            AND epoch_guard.to_ms(c.resolved_at) <= now_ms - (SELECT after_ms FROM epoch_guard.rule_for(c.scope))
-        FOR UPDATE SKIP LOCKED));
-END $$;

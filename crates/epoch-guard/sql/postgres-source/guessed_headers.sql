@@ -40,18 +40,3 @@ BEGIN
         ON CONFLICT ON CONSTRAINT guessed_headers_pkey DO UPDATE SET latest = latest, used_at = now();
     END IF;
 END $$;
-
--- Deletes the expired rows of one batch (sweep.sql). A row stays while its latest call is open, or that
--- call's intent is live.
-CREATE FUNCTION epoch_guard.sweep_headers(page bigint, config epoch_guard.config) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    expired CONSTANT timestamptz := epoch_guard.ago(config.intent_age);
-BEGIN
-    DELETE FROM epoch_guard.guessed_headers WHERE ctid = ANY (ARRAY(
-        SELECT h.ctid FROM epoch_guard.guessed_headers h
-        WHERE epoch_guard.is_in_batch(h.ctid, page) AND h.used_at <= expired
-            AND (epoch_guard.live_intent(h.scope, h.latest)).intent IS NULL
-            AND NOT epoch_guard.has_open_call(h.scope, h.latest)
-        FOR UPDATE SKIP LOCKED));
-END $$;

@@ -133,20 +133,3 @@ BEGIN
         SELECT CASE WHEN fence.revision > o.sender_revision THEN o.sender ELSE o.earlier_writer END
         FROM epoch_guard.call_order o WHERE o.scope = fence.scope), 0);
 END $$;
-
--- Deletes the expired guesses of one batch (sweep.sql). A guess stays while its latest occurrence is an
--- open call or a live intent, however late that call ended. Without the guess, a retry would be sent
--- again.
-CREATE FUNCTION epoch_guard.sweep_guesses(page bigint, config epoch_guard.config) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    expired CONSTANT timestamptz := epoch_guard.ago(config.intent_age);
-BEGIN
-    DELETE FROM epoch_guard.guess WHERE ctid = ANY (ARRAY(
-        SELECT g.ctid FROM epoch_guard.guess g
-        WHERE epoch_guard.is_in_batch(g.ctid, page) AND g.used_at <= expired
-            AND (epoch_guard.live_intent(g.scope, g.intent)).intent IS NULL
-            AND (SELECT true FROM epoch_guard.call c WHERE c.scope = g.scope AND c.resolved IS NULL
-                AND (c.intent = g.intent OR g.intent IS NULL) LIMIT 1) IS NULL
-        FOR UPDATE SKIP LOCKED));
-END $$;

@@ -42,13 +42,18 @@ BEGIN
     RETURN live;
 END $$;
 
--- Handles an intent id that already has a row. Returns that row if it is live. Otherwise replaces it
--- with `fresh`, and returns NULL. The caller has locked the fence.
-CREATE FUNCTION epoch_guard.replace_if_expired(fresh epoch_guard.intent) RETURNS epoch_guard.intent
+-- Records `fresh`, and returns NULL. If its id has a live row, returns that row instead. The caller has
+-- locked the fence.
+CREATE FUNCTION epoch_guard.record_intent(fresh epoch_guard.intent) RETURNS epoch_guard.intent
 LANGUAGE plpgsql AS $$
 DECLARE
-    live CONSTANT epoch_guard.intent := epoch_guard.live_intent(fresh.scope, fresh.intent);
+    live epoch_guard.intent;
 BEGIN
+    INSERT INTO epoch_guard.intent SELECT (fresh).* ON CONFLICT ON CONSTRAINT intent_pkey DO NOTHING;
+    IF FOUND THEN
+        RETURN NULL;
+    END IF;
+    live := epoch_guard.live_intent(fresh.scope, fresh.intent);
     IF live.intent IS NOT NULL THEN
         RETURN live;
     END IF;
@@ -69,27 +74,25 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Stores the outcome that replays of the intent return. BETWEEN and ORDER BY force the primary key, as
--- in live_intent().
+-- Stores the outcome that replays of the intent return. An upsert finds the row, because a lookup would
+-- make SERIALIZABLE writers of neighbouring scopes conflict. The refusal undoes an inserted row.
 CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome bytea) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_sort = off AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 #variable_conflict use_variable
 DECLARE
     bytes_max CONSTANT integer := (SELECT c.outcome_bytes FROM epoch_guard.config c WHERE c.single);
+    number bigint;
 BEGIN
     IF length(outcome) > bytes_max THEN
         PERFORM epoch_guard.refuse('TOO_LARGE', 'outcome',
             format('the outcome has %s bytes; at most %s are stored', length(outcome), bytes_max),
             'store less, or raise the setting outcome_bytes');
     END IF;
-    UPDATE epoch_guard.intent i SET outcome = outcome
-    WHERE i.ctid = (SELECT own.ctid FROM epoch_guard.intent own
-            WHERE own.scope = scope AND own.intent BETWEEN intent AND intent
-                AND own.admitted_by = pg_current_xact_id() ORDER BY own.intent)
-        AND EXISTS (SELECT FROM epoch_guard.fence f WHERE f.scope = scope
-            AND f.admitted_by = i.admitted_by AND age(f.xmin) <= 0);
-    IF NOT FOUND THEN
+    INSERT INTO epoch_guard.intent AS i SELECT scope, intent, 0, 0, '0', now(), ''
+    WHERE octet_length(scope || intent) <= 1024
+    ON CONFLICT ON CONSTRAINT intent_pkey DO UPDATE SET outcome = outcome
+    WHERE i.admitted_by = pg_current_xact_id() AND age(i.xmin) <= 0 RETURNING i.number INTO number;
+    IF (number > 0) IS NOT TRUE THEN
         PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'not_admitted',
             format('this transaction has not admitted the intent %s in the scope %s',
                 epoch_guard.shown(intent), epoch_guard.shown(scope)),
@@ -102,18 +105,6 @@ CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome text) RETURN
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT epoch_guard.finish(scope, intent, convert_to(outcome, 'UTF8'))
 $$;
-
--- Deletes the expired intents of one batch (sweep.sql).
-CREATE FUNCTION epoch_guard.sweep_intents(page bigint, config epoch_guard.config) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-    expired CONSTANT timestamptz := epoch_guard.ago(config.intent_age);
-BEGIN
-    DELETE FROM epoch_guard.intent WHERE ctid = ANY (ARRAY(
-        SELECT i.ctid FROM epoch_guard.intent i
-        WHERE epoch_guard.is_in_batch(i.ctid, page) AND i.recorded_at <= expired
-        FOR UPDATE SKIP LOCKED));
-END $$;
 
 -- Deletes up to 128 of a scope's oldest intents, if the scope has more than `intents_per_scope`.
 CREATE FUNCTION epoch_guard.forget_intents(scope text, newest bigint, config epoch_guard.config)

@@ -107,9 +107,7 @@ BEGIN
             > (epoch_guard.as_uuid(payload #> '{fence,incarnation}'), epoch)) THEN
         RETURN NULL;
     ELSIF confirmed = epoch_guard.challenge_for(cutoff) THEN
-        INSERT INTO epoch_guard.proof VALUES (scope, epoch, cutoff, epoch_guard.start_id())
-        ON CONFLICT ON CONSTRAINT proof_pkey DO UPDATE
-        SET epoch = excluded.epoch, cutoff = excluded.cutoff, start_id = excluded.start_id;
+        PERFORM epoch_guard.record_proof(scope, epoch, cutoff);
         RETURN NULL;
     END IF;
     RETURN jsonb_build_object('unconfirmed', jsonb_build_object(
@@ -157,7 +155,7 @@ BEGIN
         PERFORM epoch_guard.record_headers(scope, asked, intent, call);
     END IF;
     IF epoch_guard.is_sweep_due() THEN
-        PERFORM epoch_guard.request_sweep();
+        PERFORM epoch_guard.request_commit_work();
     END IF;
     IF is_guessed OR call ? 'replays_failures' THEN
         RETURN jsonb_build_object('begun', begun, 'intent', intent, 'round', epoch_guard.use_round(scope, intent));
@@ -324,9 +322,7 @@ DECLARE
     ended epoch_guard.call;
     done epoch_guard.intent;
 BEGIN
-    PERFORM epoch_guard.enter_ledger();
-    SELECT * INTO fence FROM epoch_guard.fence f
-    WHERE f.scope = (SELECT c.scope FROM epoch_guard.call c WHERE c.id = id) FOR UPDATE;
+    fence := epoch_guard.lock_ledger((SELECT c.scope FROM epoch_guard.call c WHERE c.id = id));
     SELECT * INTO ended FROM epoch_guard.call c WHERE c.id = id AND CASE
         WHEN resolver IS NULL THEN c.resolved IS NULL OR c.resolved = 'not_done' AND outcome IS NOT NULL
         ELSE c.resolved IS NULL AND (c.cause IS NOT NULL OR c.doubt_at <= clock_timestamp())
@@ -341,10 +337,7 @@ BEGIN
             done := ROW(ended.scope, ended.intent, fence.intents + 1, revision, pg_current_xact_id(),
                 clock_timestamp(), ended.payload_sha256,
                 CASE WHEN length(outcome) <= config.outcome_bytes THEN outcome END);
-            INSERT INTO epoch_guard.intent SELECT (done).* ON CONFLICT ON CONSTRAINT intent_pkey DO NOTHING;
-            IF NOT FOUND THEN
-                PERFORM epoch_guard.replace_if_expired(done);
-            END IF;
+            PERFORM epoch_guard.record_intent(done);
         END IF;
         UPDATE epoch_guard.fence f SET revision = revision, intents = coalesce(done.number, f.intents),
             admitted_by = NULL, admitted_in = epoch_guard.now_ms()
@@ -384,7 +377,6 @@ $$;
 CREATE FUNCTION epoch_guard.enter_ledger() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM set_config('idle_in_transaction_session_timeout', '3s', true);
-    IF current_setting('synchronous_commit') = 'off' THEN
-        PERFORM set_config('synchronous_commit', 'on', true);
-    END IF;
+    PERFORM CASE WHEN current_setting('synchronous_commit') = 'off'
+        THEN set_config('synchronous_commit', 'on', true) END, epoch_guard.make_durable();
 END $$;

@@ -24,10 +24,11 @@ CREATE SCHEMA epoch_guard;
 \ir templates.sql
 \ir overrides.sql
 \ir refusals.sql
+\ir at_commit.sql
 
 -- Verification of certificates.
-\ir certificates.sql
 \ir jws.sql
+\ir certificates.sql
 \ir trust.sql
 \ir ed25519.sql
 \ir combs.sql

@@ -7,8 +7,8 @@
 -- PostgreSQL lets PUBLIC call each new function, and ALTER DEFAULT PRIVILEGES can grant access to each
 -- new table. So every step calls set_privileges() before its commit.
 
--- Returns who may use an object besides the owner: 'everyone', or 'writers' (the roles given to
--- allow()). An object that neither this function nor allow_gateway() names is for the owner alone.
+-- Returns who may use an object besides the owner: 'everyone', 'writers' (the roles given to allow()),
+-- or 'gateways'. Any other object is for the owner alone.
 CREATE FUNCTION epoch_guard.intended_for(object name) RETURNS text
 LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
@@ -16,38 +16,45 @@ LANGUAGE sql IMMUTABLE AS $$
             'table_tree', 'require_admission', 'refuse_change', 'check_statement', 'drop_triggers',
             'protect_again', 'scope_column', 'scope_part', 'scope_number', 'is_exempt', 'override',
             'note_protect', 'note_unprotect', 'note_tables', 'create_triggers', 'is_enforced',
-            'given_template', 'enforced_template') THEN 'everyone'
+            'given_template', 'enforced_template', 'note_first_row', 'record_batch') THEN 'everyone'
         WHEN object IN ('admit', 'finish', 'advance', 'record_refusal', 'import_bundles',
             'needs_bundles', 'fences', 'refusals', 'challenge', 'admit_known', 'try_admit',
             'try_advance', 'keep_refusal', 'end_stalled', 'terminate', 'is_verified',
             'admit_at_once', 'advance_at_once') THEN 'writers'
+        WHEN object IN ('calls', 'confirm_grant', 'try_begin_call', 'begin_call', 'renew_call', 'finish_call',
+            'resend_call', 'probe_ledger', 'fail_call', 'fail_intent', 'reopen_intent', 'ended_intents',
+            'intent_past') THEN 'gateways'
     END
 $$;
 
--- Lets a role admit writes, and read fences and refusals.
-CREATE FUNCTION epoch_guard.allow(writer regrole) RETURNS void
+-- Grants a role what it lacks of the objects that are intended for `users`. A GRANT
+-- that changes nothing would still invalidate every session's plans, and fill an audit log.
+CREATE FUNCTION epoch_guard.grant_missing(role text, VARIADIC users text[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    object record;
+    command text;
 BEGIN
-    FOR object IN SELECT * FROM epoch_guard.objects WHERE epoch_guard.intended_for(name) = 'writers'
+    FOR command IN
+        SELECT format('GRANT %s ON %s TO %s', privilege, target, role)
+        FROM epoch_guard.objects o WHERE epoch_guard.intended_for(name) = ANY (users) AND NOT EXISTS (
+            SELECT FROM aclexplode(acl) WHERE privilege_type = o.privilege
+                AND CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END = role)
     LOOP
-        EXECUTE format('GRANT %s ON %s TO %s', object.privilege, object.target, writer);
+        EXECUTE command;
     END LOOP;
 END $$;
 
+-- Lets a role admit writes, and read fences and refusals.
+CREATE FUNCTION epoch_guard.allow(writer regrole) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT epoch_guard.grant_missing(writer::text, 'writers')
+$$;
+
 -- Makes the role a writer that may also use the ledger.
 CREATE FUNCTION epoch_guard.allow_gateway(gateway regrole) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    PERFORM epoch_guard.allow(gateway);
-    EXECUTE format('GRANT SELECT ON epoch_guard.calls TO %1$s;
-        GRANT EXECUTE ON FUNCTION epoch_guard.confirm_grant, epoch_guard.try_begin_call,
-            epoch_guard.begin_call, epoch_guard.renew_call, epoch_guard.finish_call,
-            epoch_guard.resend_call, epoch_guard.probe_ledger, epoch_guard.fail_call,
-            epoch_guard.fail_intent, epoch_guard.reopen_intent, epoch_guard.ended_intents,
-            epoch_guard.intent_past TO %1$s', gateway);
-END $$;
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT epoch_guard.grant_missing(gateway::text, 'writers', 'gateways')
+$$;
 
 -- Lists every object of the schema, with its name in GRANT's syntax and the privilege that its users
 -- need.
@@ -96,9 +103,6 @@ BEGIN
         SELECT format('REVOKE %s ON %s FROM %s CASCADE', privilege, target, grantee)
         FROM epoch_guard.excess_privileges
         UNION ALL
-        SELECT format('GRANT %s ON %s TO PUBLIC', privilege, target)
-        FROM epoch_guard.objects WHERE epoch_guard.intended_for(name) = 'everyone'
-        UNION ALL
         SELECT format('CREATE TRIGGER require_owner BEFORE INSERT OR UPDATE OR DELETE ON %s
             EXECUTE FUNCTION epoch_guard.require_owner()', oid::regclass) FROM pg_class c
         WHERE relnamespace = 'epoch_guard'::regnamespace AND relkind = 'r' AND NOT relrowsecurity
@@ -106,6 +110,7 @@ BEGIN
     LOOP
         EXECUTE command;
     END LOOP;
+    PERFORM epoch_guard.grant_missing('PUBLIC', 'everyone');
 END $$;
 
 -- Refuses changes to the guard's tables by any role but their owner, even by a member of

@@ -7,12 +7,14 @@
 -- A protected table has four triggers:
 --   epoch_protect_insert, _update, _delete   for each row: require_admission()
 --   epoch_protect                            for each statement: refuse_change()
+-- A partitioned table also has epoch_protect_first_row: see note_first_row().
 --
 -- Everyone may call protect() and unprotect(). They run with the caller's rights, so PostgreSQL
 -- itself demands that the caller owns the table.
 
 -- Protects a table: from now on, a row changes only in a transaction that has admitted the row's scope.
--- The table's owner calls this, and calls it again to change the template or after adding a partition.
+-- The table's owner calls this, and calls it again to change the template. With the same template, it adds
+-- only what is missing, such as a new partition's statement trigger, and locks no other table.
 -- arrivals.sql deals with the rows that the table already has.
 CREATE FUNCTION epoch_guard.protect(target regclass, template text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -33,7 +35,8 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT epoch_guard.note_unprotect(target);
 $$;
 
--- Replaces the four triggers on each table of table_tree().
+-- Gives each table of table_tree() the four triggers. DROP TRIGGER waits even for readers, so the
+-- existing triggers are replaced only if one of them differs.
 CREATE FUNCTION epoch_guard.create_triggers(target regclass, template text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -48,20 +51,37 @@ BEGIN
         PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'table',
             format('%s is not a table that can be protected', target),
             'name an ordinary or partitioned table; for a view, name the table under it');
+    ELSIF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = target AND tgparentid <> 0
+        AND tgfoid = 'epoch_guard.refuse_change'::regproc AND epoch_guard.given_template(oid) <> template) THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'template',
+            format('the partition %s has the template of its parent', target), 'call protect() for the parent');
     END IF;
     -- Validate the whole template first, so that an error quotes it as it was given.
     PERFORM epoch_guard.scope_sql(target, template, 'OLD');
     old_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'OLD');
     new_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'NEW');
-    PERFORM epoch_guard.drop_triggers(target);
+    PERFORM epoch_guard.drop_triggers(target) WHERE EXISTS (
+        SELECT FROM pg_trigger t JOIN pg_class c ON c.oid = tgrelid
+        WHERE tgrelid IN (SELECT epoch_guard.table_tree(target)) AND tgfoid = 'epoch_guard.refuse_change'::regproc
+            AND (tgname = 'epoch_protect_truncate' OR 3 <> (SELECT count(*) FROM pg_trigger
+                    WHERE tgrelid = t.tgrelid AND tgname ~ '^epoch_protect_(insert|update|delete)$')
+                OR CASE WHEN tgtype <> 5 OR tgparentid <> 0 AND tgrelid <> target THEN false
+                    WHEN relispartition AND tgrelid <> target
+                        OR epoch_guard.given_template(t.oid) IS DISTINCT FROM template THEN true
+                    ELSE epoch_guard.scope_sql(target, epoch_guard.enforced_template(t.oid), 'NEW')
+                        <> epoch_guard.scope_sql(target, template, 'NEW') END));
     FOR member IN
-        SELECT oid::regclass AS name, relispartition AND oid <> target AS copies_row_triggers
-        FROM pg_class WHERE oid IN (SELECT epoch_guard.table_tree(target))
+        SELECT oid::regclass AS name, relispartition AND oid <> target OR EXISTS (SELECT FROM pg_trigger
+            WHERE (tgrelid, tgfoid) = (c.oid, 'epoch_guard.refuse_change'::regproc)) AS has_row_triggers
+        FROM pg_class c WHERE oid IN (SELECT epoch_guard.table_tree(target))
+            AND NOT EXISTS (SELECT FROM pg_trigger
+                WHERE (tgrelid, tgfoid, tgnargs) = (c.oid, 'epoch_guard.refuse_change'::regproc, 1))
+        ORDER BY oid <> target, oid
     LOOP
         EXECUTE format('CREATE TRIGGER epoch_protect AFTER INSERT OR UPDATE OR DELETE OR TRUNCATE
             ON %s EXECUTE FUNCTION epoch_guard.refuse_change(%L)', member.name, template);
         PERFORM epoch_guard.note_protect(member.name);
-        CONTINUE WHEN member.copies_row_triggers;
+        CONTINUE WHEN member.has_row_triggers;
         -- The row triggers are AFTER triggers, so that they see the effects of other triggers and of
         -- generated columns.
         FOR event IN SELECT * FROM (VALUES
@@ -73,10 +93,15 @@ BEGIN
                 event.name, member.name, prefix, event.rest, event.new_rest, member.name);
         END LOOP;
     END LOOP;
+    IF (SELECT relkind FROM pg_class WHERE oid = target) = 'p'
+        AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = target AND tgname = 'epoch_protect_first_row') THEN
+        EXECUTE format('CREATE TRIGGER epoch_protect_first_row BEFORE INSERT ON %s FOR EACH ROW
+            EXECUTE FUNCTION epoch_guard.note_first_row()', target);
+    END IF;
     -- Use ENABLE ALWAYS, because session_replication_role = replica switches off ordinary triggers.
     FOR member IN SELECT tgname, tgrelid::regclass AS name FROM pg_trigger
         WHERE tgrelid IN (SELECT epoch_guard.table_tree(target))
-            AND tgfoid = 'epoch_guard.refuse_change'::regproc
+            AND tgfoid = 'epoch_guard.refuse_change'::regproc AND tgenabled <> 'A'
     LOOP
         EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', member.name, member.tgname);
     END LOOP;
@@ -91,7 +116,7 @@ BEGIN
         -- Skip a partition's copy of a trigger, which is dropped with the original.
         SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
         WHERE tgrelid IN (SELECT epoch_guard.table_tree(target)) AND tgparentid = 0
-            AND tgfoid = 'epoch_guard.refuse_change'::regproc
+            AND tgfoid IN ('epoch_guard.refuse_change'::regproc, 'epoch_guard.note_first_row'::regproc)
         -- Drop the trigger epoch_protect_update last, when the table is already locked. refuse_change()
         -- also locks the table first and that trigger second, so it cannot deadlock with this function.
         ORDER BY tgname
@@ -109,6 +134,11 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT member::regclass FROM tree
 $$;
 
+-- The scopes that this transaction has admitted. The transaction id alone is not enough, because a
+-- restored database reuses ids. So this transaction must also have written the row: age(xmin) <= 0.
+CREATE VIEW epoch_guard.admitted AS
+    SELECT scope, ctid AS place FROM epoch_guard.fence WHERE admitted_by = pg_current_xact_id() AND age(xmin) <= 0;
+
 -- Refuses a change unless this transaction has admitted the row's scope, both the old and the new one.
 -- This function is the WHEN condition of the row triggers. It never returns true, so no trigger event
 -- is queued, however many rows a statement changes.
@@ -118,13 +148,23 @@ $$;
 -- unused, but existing triggers pass it. Every name is schema-qualified, because no search_path is set.
 CREATE FUNCTION epoch_guard.require_admission(prefix text, rest text, new_rest text, target regclass)
 RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET enable_seqscan = off AS $$
+DECLARE
+    ignored pg_catalog.text;
 BEGIN
-    -- The transaction id alone is not enough, because a restored database reuses ids. So the fence's
-    -- row must also have been written by this transaction, which age(xmin) <= 0 shows.
-    PERFORM FROM epoch_guard.fence f
-    WHERE f.scope OPERATOR(pg_catalog.=) (prefix OPERATOR(pg_catalog.||) rest)
-        AND f.admitted_by OPERATOR(pg_catalog.=) pg_catalog.pg_current_xact_id()
-        AND pg_catalog.age(f.xmin) OPERATOR(pg_catalog.<=) 0;
+    -- The two settings only say where to look first.
+    IF (pg_catalog.current_setting('epochd.override_batches', true) OPERATOR(pg_catalog.<>) ''
+        AND new_rest OPERATOR(pg_catalog.=) rest) IS TRUE AND epoch_guard.is_overriding() THEN
+        ignored := epoch_guard.override_scope(prefix OPERATOR(pg_catalog.||) rest);
+        RETURN false;
+    ELSIF pg_catalog.current_setting('epochd.new_fence', true) OPERATOR(pg_catalog.<>) '' THEN
+        -- No index serves texteq(), so this query reads only the row: see may_have_fence().
+        PERFORM FROM epoch_guard.admitted a
+        WHERE a.place OPERATOR(pg_catalog.=) pg_catalog.current_setting('epochd.new_fence')::pg_catalog.tid
+            AND pg_catalog.texteq(a.scope, prefix OPERATOR(pg_catalog.||) rest);
+    END IF;
+    IF NOT FOUND THEN
+        PERFORM FROM epoch_guard.admitted a WHERE a.scope OPERATOR(pg_catalog.=) (prefix OPERATOR(pg_catalog.||) rest);
+    END IF;
     IF (FOUND AND new_rest OPERATOR(pg_catalog.=) rest) IS NOT TRUE THEN
         IF NOT FOUND THEN
             PERFORM epoch_guard.require_exemption(prefix OPERATOR(pg_catalog.||) rest);
@@ -151,9 +191,9 @@ BEGIN
     END IF;
 END $$;
 
--- The statement trigger of a protected table. It refuses TRUNCATE. It also refuses every write if the
--- table has lost its row triggers. That happens when a column of the template is dropped. This trigger
--- survives then, because it names no column.
+-- The statement trigger of a protected table. It ends an override's batch, and refuses TRUNCATE. It also
+-- refuses every write if the table has lost its row triggers. That happens when a column of the template
+-- is dropped. This trigger survives then, because it names no column.
 --
 -- pg_get_object_address() fails if the row trigger is gone, even if the transaction's snapshot still
 -- shows it. But it also fails for a writer that reaches the table through a view and lacks USAGE on the
@@ -161,13 +201,18 @@ END $$;
 -- is schema-qualified, because no search_path is set.
 CREATE FUNCTION epoch_guard.refuse_change() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    IF TG_OP OPERATOR(pg_catalog.=) 'TRUNCATE' OR (pg_catalog.pg_get_object_address('trigger',
-        ARRAY[TG_TABLE_SCHEMA, TG_TABLE_NAME, 'epoch_protect_update']::pg_catalog.text[], '{}')).objid IS NULL
-    THEN
-        PERFORM epoch_guard.check_statement(TG_OP, TG_RELID, TG_ARGV[0]);
+    IF pg_catalog.current_setting('epochd.override_batches', true) OPERATOR(pg_catalog.<>) '' THEN
+        PERFORM epoch_guard.record_batch(true);
     END IF;
-    RETURN NEW;
-EXCEPTION WHEN undefined_object OR insufficient_privilege THEN
+    BEGIN
+        IF TG_OP OPERATOR(pg_catalog.<>) 'TRUNCATE' AND (pg_catalog.pg_get_object_address('trigger',
+            ARRAY[TG_TABLE_SCHEMA, TG_TABLE_NAME, 'epoch_protect_update']::pg_catalog.text[], '{}')).objid IS NOT NULL
+        THEN
+            RETURN NEW;
+        END IF;
+    EXCEPTION WHEN undefined_object OR insufficient_privilege THEN
+        NULL;
+    END;
     PERFORM epoch_guard.check_statement(TG_OP, TG_RELID, TG_ARGV[0]);
     RETURN NEW;
 END $$;

@@ -89,8 +89,7 @@ BEGIN
     PERFORM epoch_guard.keep_refusal(detail);
 END $$;
 
--- Stores a refusal, and deletes the oldest ones beyond the setting `refusals`. record_refusal() passes
--- no certificate, because it has raised the fence itself.
+-- Stores a refusal, and deletes the oldest ones beyond the setting `refusals`. `certificate` is unused.
 CREATE FUNCTION epoch_guard.keep_refusal(detail jsonb, certificate text DEFAULT NULL)
 RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -101,14 +100,6 @@ BEGIN
         PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'detail',
             'the detail is not a JSON object with a reason and a message',
             'pass the DETAIL of the guard''s error as it is');
-    END IF;
-    IF detail -> 'raises_fence' = 'true' AND certificate IS NOT NULL THEN
-        BEGIN
-            PERFORM epoch_guard.advance(certificate, detail ->> 'scope');
-        EXCEPTION WHEN SQLSTATE 'ZE000' THEN
-            -- Ignore the refusal: a higher epoch has arrived meanwhile, or the certificate has expired.
-            NULL;
-        END;
     END IF;
     INSERT INTO epoch_guard.refusal
         (operation, scope, reason, message, holder, incarnation, epoch, intent)

@@ -65,19 +65,15 @@ RETURNS void LANGUAGE sql AS $$
     SELECT epoch_guard.reseed(incarnation, epoch, grants, NULL)
 $$;
 
--- Whether a grant had already ended at the time of the last reseed. If the guard was never reseeded,
--- this returns false without running the query in is_below_floor().
+-- Whether a grant was made before the last reseed, and was not listed. `fence` is the certificate's
+-- claim of that name.
 CREATE FUNCTION epoch_guard.had_ended(fence jsonb, config epoch_guard.config) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
-    RETURN config.floor_incarnation IS NOT NULL AND epoch_guard.is_below_floor(fence, config);
-END $$;
-
--- Whether a grant was made before the last reseed, and was not listed. `fence` is the certificate's
--- claim of that name.
-CREATE FUNCTION epoch_guard.is_below_floor(fence jsonb, config epoch_guard.config) RETURNS boolean
-LANGUAGE sql STABLE AS $$
-    SELECT (epoch_guard.as_uuid(fence -> 'incarnation') = config.floor_incarnation AND CASE
+    IF config.floor_incarnation IS NULL THEN
+        RETURN false;
+    END IF;
+    RETURN (SELECT epoch_guard.as_uuid(fence -> 'incarnation') = config.floor_incarnation AND CASE
         WHEN log_index IS NULL THEN epoch < config.floor_epoch
         -- Both the epoch and the log index are needed. While the cluster's time is ahead of the nodes'
         -- clocks, that time stands still, and only the log index shows the order of grants in different
@@ -88,6 +84,5 @@ LANGUAGE sql STABLE AS $$
             AND epoch_guard.as_integer(fence -> 'index') <= log_index
     END AND NOT EXISTS (
         SELECT FROM epoch_guard.reseeded r WHERE (r.scope, r.epoch) = (fence ->> 'scope', g.epoch)
-    )) IS TRUE
-    FROM epoch_guard.last_reseed, epoch_guard.as_integer(fence -> 'epoch') g (epoch)
-$$;
+    ) FROM epoch_guard.last_reseed, epoch_guard.as_integer(fence -> 'epoch') g (epoch)) IS TRUE;
+END $$;

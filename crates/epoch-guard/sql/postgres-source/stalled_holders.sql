@@ -22,17 +22,13 @@ DECLARE
     taken record;
     stalled text[];
 BEGIN
-    PERFORM epoch_guard.announce_epoch(first.scope, first.epoch);
-    SELECT * INTO fence FROM epoch_guard.fence f WHERE f.scope = first.scope FOR UPDATE SKIP LOCKED;
-    IF FOUND THEN
-        inserted := false;
-        RETURN;
-    END IF;
     patience := coalesce((SELECT p.patience FROM epoch_guard.patience p WHERE p.single), '3 seconds');
-    -- Wait for at most half of the caller's lock_timeout and statement_timeout. Otherwise those
+    -- If the last try ended no transaction, wait long enough for PostgreSQL to look for a deadlock. But
+    -- wait for at most half of the caller's lock_timeout and statement_timeout. Otherwise those
     -- time-outs could cancel every try before a stalled holder's transaction is ended.
-    wait := least(patience, nullif(lock_timeout::interval, '0') / 2,
-        nullif(current_setting('statement_timeout')::interval, '0') / 2);
+    wait := least(greatest(patience, CASE WHEN current_setting('epochd.stalled', true) <> ''
+            THEN current_setting('deadlock_timeout')::interval * 1.5 END),
+        nullif(lock_timeout::interval, '0') / 2, nullif(current_setting('statement_timeout')::interval, '0') / 2);
     -- Wait in two parts: first a short one, then the rest. Most waits end during the short part, which
     -- avoids the costly read of pg_locks.
     FOREACH share IN ARRAY ARRAY[0.1, 0.9] LOOP
@@ -41,7 +37,7 @@ BEGIN
             taken := epoch_guard.take_fence(first);
             fence := taken.fence;
             inserted := taken.inserted;
-            PERFORM set_config('lock_timeout', lock_timeout, true);
+            PERFORM set_config('lock_timeout', lock_timeout, true), set_config('epochd.stalled', '', true);
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
             inserted := NULL;
@@ -87,8 +83,9 @@ BEGIN
         RAISE WARNING 'a superseded holder keeps the fence locked, and this role may not end its connection'
             USING HINT = 'Let workers log in as one role, or GRANT pg_signal_backend TO the guard''s owner.';
     END IF;
-    IF (stalled = '{}' OR NOT is_ended) AND clock_timestamp() - statement_timestamp()
-        >= nullif(current_setting('lock_timeout')::interval, '0') THEN
+    IF is_ended AND stalled IS DISTINCT FROM '{}' THEN
+        PERFORM set_config('epochd.stalled', '', true);
+    ELSIF clock_timestamp() - statement_timestamp() >= nullif(current_setting('lock_timeout')::interval, '0') THEN
         RAISE lock_not_available USING MESSAGE = 'canceling statement due to lock timeout',
             HINT = 'Another transaction holds the scope''s fence. Try again.';
     END IF;
@@ -135,13 +132,6 @@ CREATE FUNCTION epoch_guard.superseded(scope text, epoch bigint) RETURNS text[] 
     )
     SELECT ARRAY(SELECT virtualtransaction FROM presented GROUP BY 1 HAVING max(presented.epoch) < $2)
 $$;
-
--- Announces a verified epoch, as superseded() reads it.
-CREATE FUNCTION epoch_guard.announce_epoch(scope text, epoch bigint) RETURNS void LANGUAGE plpgsql AS $$
-BEGIN
-    PERFORM epoch_guard.announce(-epoch),
-        epoch_guard.announce(epoch_guard.mark(int8send(-epoch) || convert_to(scope, 'UTF8')));
-END $$;
 
 -- Hashes bytes to an advisory lock key that is specific to this guard. Here and in announce_first(),
 -- every name is schema-qualified, because admit_known() sets no search_path.

@@ -1,8 +1,4 @@
 -- The report of `epochctl guard status`. No admission depends on this file.
---
--- The problems are found in three layers: problems() calls problems_13(), which calls problems_12().
--- The numbers name the migration steps that added the functions. The outer two functions recognise some
--- rows by their text, so change such a text in both places.
 
 -- Returns the JSON that `epochctl guard status` shows.
 CREATE FUNCTION epoch_guard.status() RETURNS jsonb
@@ -34,37 +30,6 @@ CREATE VIEW epoch_guard.protected_tables AS
     SELECT target::regclass AS name, epoch_guard.enforced_template(trigger) COLLATE "C" AS template
     FROM epoch_guard.insert_triggers WHERE epoch_guard.is_enforced(target);
 
--- Returns every problem. If a problem has `blocks` set, `epochctl guard status` fails. On top of
--- problems_13(), this sets `blocks` for a table that accepts unfenced writes, and adds the tables whose
--- rows may lack fences.
-CREATE FUNCTION epoch_guard.problems(OUT blocks boolean, OUT problem text, OUT next_step text)
-RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    WITH unfenced AS (
-        SELECT DISTINCT
-            format('a trigger of the guard on %s is missing or not always enabled', member) AS problem
-        FROM pg_trigger, epoch_guard.table_tree(tgrelid) member
-        WHERE tgfoid = 'epoch_guard.refuse_change'::regproc AND NOT epoch_guard.is_enforced(member)
-    ), filled AS (
-        SELECT target FROM epoch_guard.unseen_triggers u WHERE epoch_guard.has_earlier_rows(u)
-        UNION
-        SELECT target FROM epoch_guard.insert_triggers JOIN epoch_guard.seen_trigger s USING (target),
-            epoch_guard.last_reseed r
-        -- A cutoff matters for 12 hours, which is the lifetime of a certificate.
-        WHERE s.cutoff > greatest(r.cutoff, epoch_guard.to_ms(now() - interval '12 hours'))
-    )
-    SELECT p.blocks OR u.problem IS NOT NULL,
-        coalesce(u.problem || ', so the table takes writes without a certificate', p.problem), p.next_step
-    FROM epoch_guard.problems_13() p LEFT JOIN unfenced u USING (problem)
-    UNION ALL
-    SELECT false, format('rows of %s were written without the guard and may lack fences, so grants from '
-            || 'before must prove that they are still held',
-            string_agg(DISTINCT coalesce(pg_partition_root(target), target::regclass)::text, ', ')),
-        'the libraries do that by themselves; for plain SQL writers, run `epochctl guard reseed`'
-    FROM filled HAVING count(*) > 0
-    UNION ALL
-    SELECT false, * FROM epoch_guard.retention_problems()
-$$;
-
 -- Warns if intents expire too early, or if the sweep has fallen behind although new grants are writing.
 CREATE FUNCTION epoch_guard.retention_problems(OUT problem text, OUT next_step text)
 RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -89,30 +54,25 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     HAVING count(*) > 0
 $$;
 
--- Returns problems_12(), and a warning for calls in doubt. If all writers are gateways, it drops the
--- warning that no table is protected, because a ledger needs no protected table.
-CREATE FUNCTION epoch_guard.problems_13(OUT blocks boolean, OUT problem text, OUT next_step text)
-RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
-    SELECT * FROM epoch_guard.problems_12() p WHERE p.next_step <> 'call epoch_guard.protect' OR (
-        SELECT bool_and(has_function_privilege(w.role, 'epoch_guard.begin_call'::regproc, 'EXECUTE'))
-        FROM epoch_guard.writers w) IS NOT TRUE
-    UNION ALL
-    SELECT false, format('gateways have calls in doubt: %s', count(*)), 'run `epoch-gateway doubts`'
-    FROM epoch_guard.calls WHERE state = 'in_doubt' HAVING count(*) > 0
-$$;
-
--- Returns the problems that stop writes (`blocks`), or that let a writer bypass the guard.
-CREATE FUNCTION epoch_guard.problems_12(OUT blocks boolean, OUT problem text, OUT next_step text)
+-- Returns every problem. If a problem has `blocks` set, `epochctl guard status` fails.
+CREATE FUNCTION epoch_guard.problems(OUT blocks boolean, OUT problem text, OUT next_step text)
 RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WITH config AS (
         SELECT *, epoch_guard.as_time(bundle -> 'exp') AS expires FROM epoch_guard.config
     ), guard AS (
         SELECT relowner::regrole AS owner FROM pg_class WHERE oid = 'epoch_guard.fence'::regclass
     ), protected AS (
-        SELECT DISTINCT c.oid::regclass AS name, c.relowner, n.nspowner
+        SELECT DISTINCT c.oid::regclass AS name, c.relowner, c.relispartition, n.nspowner
         FROM pg_trigger t, epoch_guard.table_tree(t.tgrelid) member
             JOIN pg_class c ON c.oid = member JOIN pg_namespace n ON n.oid = c.relnamespace
-        WHERE t.tgfoid = 'epoch_guard.refuse_change'::regproc
+        WHERE t.tgfoid = 'epoch_guard.refuse_change'::regproc AND c.relpersistence <> 't'
+    ), filled AS (
+        SELECT target FROM epoch_guard.unseen_triggers u WHERE epoch_guard.has_earlier_rows(u)
+        UNION
+        SELECT target FROM epoch_guard.insert_triggers JOIN epoch_guard.seen_trigger s USING (target),
+            epoch_guard.last_reseed r
+        -- A cutoff matters for 12 hours, which is the lifetime of a certificate.
+        WHERE s.cutoff > greatest(r.cutoff, epoch_guard.to_ms(now() - interval '12 hours'))
     )
     SELECT true, 'the guard trusts no cluster yet', 'run `epochctl guard install --pin PIN`'
     FROM config WHERE root IS NULL
@@ -127,7 +87,6 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
             || 'grants from before must prove that they are still held',
         'the libraries do that by themselves; for plain SQL writers, run `epochctl guard reseed`'
     FROM config, epoch_guard.last_reseed r, epoch_guard.last_cutoff(trust_failover) latest
-    -- A cutoff matters for 12 hours, which is the lifetime of a certificate.
     WHERE latest > greatest(r.cutoff, epoch_guard.to_ms(now() - interval '12 hours'))
         OR epoch_guard.cutoff_due() = 'epoch_guard.copy_cutoff'::regclass
         OR epoch_guard.cutoff_due() IS NOT NULL AND NOT trust_failover
@@ -157,7 +116,10 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
         WHERE pg_has_role(w.role, oid, 'MEMBER'))
     UNION ALL
     SELECT false, 'no table is protected, so a writer can skip the guard', 'call epoch_guard.protect'
-    WHERE NOT EXISTS (SELECT FROM protected)
+    -- A ledger needs no protected table.
+    WHERE NOT EXISTS (SELECT FROM protected) AND (
+        SELECT bool_and(has_function_privilege(w.role, 'epoch_guard.begin_call'::regproc, 'EXECUTE'))
+        FROM epoch_guard.writers w) IS NOT TRUE
     UNION ALL
     SELECT false, format('the guard belongs to %s, a role that can log in', owner),
         'install it as a role without login (`--owner`), or keep applications from using this one'
@@ -188,13 +150,34 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     FROM epoch_guard.writers, protected
     WHERE has_table_privilege(role, name, 'TRIGGER') AND NOT pg_has_role(role, relowner, 'MEMBER')
     UNION ALL
-    SELECT is_dropped, format(CASE WHEN is_dropped
-            THEN 'the row triggers on %s are gone, as after a dropped column or a detached partition'
-            ELSE 'a trigger of the guard on %s is missing or not always enabled' END, name),
+    SELECT NOT epoch_guard.is_enforced(name), format(CASE
+            WHEN is_dropped THEN 'the row triggers on %s are gone, as after a dropped column or a detached partition'
+            WHEN is_new_partition THEN 'a writer may TRUNCATE the new partition %s'
+            WHEN epoch_guard.is_enforced(name) THEN 'a trigger of the guard on %s is missing or not always enabled'
+            ELSE 'a trigger of the guard on %s is missing or not always enabled, so the table takes writes '
+                || 'without a certificate' END, name),
         'call epoch_guard.protect again, or unprotect'
     FROM protected, LATERAL (
         SELECT count(*) FILTER (WHERE tgenabled = 'A') AS enabled,
-            count(*) > 0 AND count(*) FILTER (WHERE tgnargs = 0) < 3 AS is_dropped
+            count(*) > 0 AND count(*) FILTER (WHERE tgnargs = 0) < 3 AS is_dropped,
+            relispartition AND count(*) = 3 AND bool_and(tgnargs = 0 AND tgenabled = 'A') AS is_new_partition
         FROM pg_trigger WHERE tgrelid = name AND tgfoid = 'epoch_guard.refuse_change'::regproc
-    ) triggers WHERE enabled < 4
+    ) triggers WHERE enabled < 4 AND (NOT is_new_partition
+        OR EXISTS (SELECT FROM epoch_guard.writers WHERE has_table_privilege(role, name, 'TRUNCATE')))
+    UNION ALL
+    SELECT DISTINCT true, name || ' has taken the name of a protected table, and takes writes without a certificate',
+        'call epoch_guard.protect for it, or epoch_guard.unprotect if that is intended'
+    FROM epoch_guard.protected_name JOIN pg_class c ON c.oid::regclass::text = name AND relkind IN ('r', 'p')
+    WHERE c.oid NOT IN (SELECT p.name FROM protected p)
+    UNION ALL
+    SELECT false, format('rows of %s were written without the guard and may lack fences, so grants from '
+            || 'before must prove that they are still held',
+            string_agg(DISTINCT coalesce(pg_partition_root(target), target::regclass)::text, ', ')),
+        'the libraries do that by themselves; for plain SQL writers, run `epochctl guard reseed`'
+    FROM filled HAVING count(*) > 0
+    UNION ALL
+    SELECT false, format('gateways have calls in doubt: %s', count(*)), 'run `epoch-gateway doubts`'
+    FROM epoch_guard.calls WHERE state = 'in_doubt' HAVING count(*) > 0
+    UNION ALL
+    SELECT false, * FROM epoch_guard.retention_problems()
 $$;

@@ -8,7 +8,7 @@
 -- time column. An upgrade could not build such an index while writers run, and every write would have
 -- to update it.
 --
---   a write -> is_sweep_due -> request_sweep ... COMMIT -> sweep_at_commit -> sweep
+--   a write -> is_sweep_due -> request_commit_work ... COMMIT -> at_commit -> sweep
 
 -- The latest pass through each table. `next_page` is NULL once the pass has ended.
 CREATE TABLE epoch_guard.sweep_pass (
@@ -21,73 +21,12 @@ CREATE TABLE epoch_guard.sweep_pass (
 -- the only work that the sweep adds to a write is to read this sequence.
 CREATE SEQUENCE epoch_guard.next_sweep_ms MINVALUE 0;
 
--- This table is always empty. A row is inserted and deleted again only to queue the deferred trigger.
-CREATE UNLOGGED TABLE epoch_guard.sweep_request (is_last boolean NOT NULL);
-
 -- Whether the time in next_sweep_ms has come. A time over a minute ahead counts too, since the clock
 -- must have been set back.
 CREATE FUNCTION epoch_guard.is_sweep_due() RETURNS boolean LANGUAGE sql AS $$
     SELECT (pg_sequence_last_value('epoch_guard.next_sweep_ms') - epoch_guard.now_ms()
         <@ '[1, 60001]'::int8range) IS NOT TRUE
 $$;
-
--- Schedules a batch for this transaction's commit. One more batch is scheduled for every 16 calls in
--- the same transaction, so that the sweep keeps up with bulk writers.
-CREATE FUNCTION epoch_guard.request_sweep() RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    -- The setting that counts this transaction's requests. Each guard in the database has its own.
-    counter CONSTANT text := 'epochd.sweep_requests_' || 'epoch_guard.fence'::regclass::oid;
-    earlier CONSTANT integer := coalesce(nullif(current_setting(counter, true), ''), '0');
-BEGIN
-    PERFORM set_config(counter, (earlier + 1)::text, true);
-    IF earlier % 16 = 0 THEN
-        PERFORM epoch_guard.defer_sweep(false);
-    END IF;
-END $$;
-
-CREATE FUNCTION epoch_guard.defer_sweep(is_last boolean) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    request tid;
-BEGIN
-    -- Defer the trigger explicitly, because the writer may have run SET CONSTRAINTS ALL IMMEDIATE.
-    SET CONSTRAINTS epoch_guard.sweep_at_commit DEFERRED;
-    -- With NOWAIT, a writer skips the sweep instead of waiting for maintenance of this table.
-    LOCK epoch_guard.sweep_request IN ROW EXCLUSIVE MODE NOWAIT;
-    INSERT INTO epoch_guard.sweep_request VALUES (is_last) RETURNING ctid INTO request;
-    DELETE FROM epoch_guard.sweep_request WHERE ctid = request;
-EXCEPTION WHEN lock_not_available THEN
-    RETURN;
-END $$;
-
--- The deferred trigger that runs a batch. It first queues itself again, to run after the writer's own
--- deferred triggers, which may wait for locks. PREPARE TRANSACTION and SET CONSTRAINTS also fire this
--- trigger. In those cases it sweeps nothing, because the transaction would go on holding the batch's
--- locks.
-CREATE FUNCTION epoch_guard.sweep_at_commit() RETURNS trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
-BEGIN
-    -- Ignore other tables, to which another role may have attached this SECURITY DEFINER function.
-    IF TG_RELID <> 'epoch_guard.sweep_request'::regclass THEN
-        RETURN NULL;
-    ELSIF NOT NEW.is_last THEN
-        PERFORM epoch_guard.defer_sweep(true);
-    ELSIF epoch_guard.is_sweep_due()
-        AND coalesce(current_query(), '') !~* 'prepare\s+transaction|set\s+constraints' THEN
-        PERFORM epoch_guard.sweep();
-    END IF;
-    RETURN NULL;
-EXCEPTION
-    WHEN serialization_failure OR deadlock_detected OR lock_not_available OR read_only_sql_transaction THEN
-        -- Give up on this batch. A later write will sweep the same rows.
-        RETURN NULL;
-    WHEN OTHERS THEN
-        RAISE WARNING 'epochd guard: cannot delete expired rows: %', SQLERRM
-            USING HINT = 'The write is not affected. Have the guard''s owner call sweep() for details.';
-        RETURN NULL;
-END $$;
-
-CREATE CONSTRAINT TRIGGER sweep_at_commit AFTER INSERT ON epoch_guard.sweep_request
-    INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION epoch_guard.sweep_at_commit();
 
 -- Lists the tables that are swept, each with the shortest lifetime of its rows. Intents come first,
 -- because the other tables' rows are deleted only after their intents.
@@ -132,7 +71,6 @@ DECLARE
     now_ms CONSTANT bigint := epoch_guard.now_ms();
     period_ms CONSTANT bigint := swept.age_ms / 20;
     pass epoch_guard.sweep_pass := epoch_guard.claim_pass(swept.target);
-    config CONSTANT epoch_guard.config := epoch_guard.pinned_config();
 BEGIN
     IF pass.next_page IS NULL THEN
         IF now_ms - pass.began_ms BETWEEN 0 AND period_ms - 1 THEN
@@ -141,14 +79,7 @@ BEGIN
         pass.began_ms := now_ms;
         pass.next_page := 0;
     END IF;
-    CASE swept.target
-        WHEN 'intent' THEN PERFORM epoch_guard.sweep_intents(pass.next_page, config);
-        WHEN 'guess' THEN PERFORM epoch_guard.sweep_guesses(pass.next_page, config);
-        WHEN 'guessed_headers' THEN PERFORM epoch_guard.sweep_headers(pass.next_page, config);
-        WHEN 'failure' THEN PERFORM epoch_guard.sweep_failures(pass.next_page, config);
-        WHEN 'call' THEN PERFORM epoch_guard.sweep_calls(pass.next_page);
-        WHEN 'fence' THEN PERFORM epoch_guard.sweep_fences(pass.next_page, config);
-    END CASE;
+    PERFORM epoch_guard.sweep_batch(swept.target, pass.next_page, epoch_guard.pinned_config());
     pass.next_page := pass.next_page + epoch_guard.batch_pages();
     IF pass.next_page * current_setting('block_size')::bigint >= pg_relation_size(swept.relation) THEN
         pass.next_page := NULL;
@@ -156,6 +87,40 @@ BEGIN
     UPDATE epoch_guard.sweep_pass p SET began_ms = pass.began_ms, next_page = pass.next_page
     WHERE p.target = pass.target;
     RETURN CASE WHEN pass.next_page IS NULL THEN pass.began_ms + period_ms ELSE 0 END;
+END $$;
+
+-- Deletes the expired rows of one batch. What belongs to an intent stays while the intent is live or has
+-- an open call, however late its call ended. Otherwise a retry would be sent again.
+CREATE FUNCTION epoch_guard.sweep_batch(target text, page bigint, config epoch_guard.config) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    expired CONSTANT timestamptz := epoch_guard.ago(config.intent_age);
+    now_ms CONSTANT bigint := epoch_guard.agreed_now_ms();
+BEGIN
+    CASE target
+    WHEN 'intent' THEN DELETE FROM epoch_guard.intent WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM epoch_guard.intent
+        WHERE epoch_guard.is_in_batch(ctid, page) AND recorded_at <= expired FOR UPDATE SKIP LOCKED));
+    WHEN 'guess' THEN DELETE FROM epoch_guard.guess WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM epoch_guard.guess g WHERE epoch_guard.is_in_batch(ctid, page) AND used_at <= expired
+            AND (epoch_guard.live_intent(scope, intent)).intent IS NULL
+            AND (SELECT true FROM epoch_guard.call c WHERE c.scope = g.scope AND c.resolved IS NULL
+                AND (c.intent = g.intent OR g.intent IS NULL) LIMIT 1) IS NULL FOR UPDATE SKIP LOCKED));
+    WHEN 'guessed_headers' THEN DELETE FROM epoch_guard.guessed_headers WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM epoch_guard.guessed_headers WHERE epoch_guard.is_in_batch(ctid, page)
+            AND used_at <= expired AND (epoch_guard.live_intent(scope, latest)).intent IS NULL
+            AND NOT epoch_guard.has_open_call(scope, latest) FOR UPDATE SKIP LOCKED));
+    WHEN 'failure' THEN DELETE FROM epoch_guard.failure WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM epoch_guard.failure WHERE epoch_guard.is_in_batch(ctid, page)
+            AND used_at <= expired AND (epoch_guard.live_intent(scope, intent)).intent IS NULL
+            AND NOT epoch_guard.has_open_call(scope, intent) FOR UPDATE SKIP LOCKED));
+    -- A resolved call stays for as long as its scope's forget rule says.
+    WHEN 'call' THEN DELETE FROM epoch_guard.call WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM epoch_guard.call c WHERE epoch_guard.is_in_batch(ctid, page)
+            AND epoch_guard.to_ms(resolved_at) <= now_ms - (SELECT after_ms FROM epoch_guard.rule_for(c.scope))
+        FOR UPDATE SKIP LOCKED));
+    WHEN 'fence' THEN PERFORM epoch_guard.sweep_fences(page, config);
+    END CASE;
 END $$;
 
 -- Updates a table's row of `sweep_pass` without changing its values, and returns the row. At isolation
@@ -176,8 +141,7 @@ BEGIN
     PERFORM setval('epoch_guard.next_sweep_ms', 0);
 END $$;
 
--- Returns the number of pages in one batch. That many pages hold a few hundred rows, which take
--- milliseconds to delete.
+-- The pages of one batch hold a few hundred rows, which take milliseconds to delete.
 CREATE FUNCTION epoch_guard.batch_pages() RETURNS integer LANGUAGE sql IMMUTABLE AS $$
     SELECT 16
 $$;

@@ -8,17 +8,9 @@
 -- The database fetches no bundles itself. It trusts a retired key until someone imports a newer bundle,
 -- or until the trusted bundle expires.
 
--- Sets which cluster the guard trusts. With `replace`, it may switch to another cluster, and the fences
--- stay. If a schema-only dump has left the guard without rows, this first restores the initial rows.
+-- Sets which cluster the guard trusts. With `replace`, it may switch to another cluster: the fences
+-- stay, and the bundle, statement and keys go. After a schema-only dump, this first restores the rows.
 CREATE FUNCTION epoch_guard.pin(pin text, replace boolean DEFAULT false) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    CALL epoch_guard.refill();
-    PERFORM epoch_guard.set_pin(pin, replace);
-END $$;
-
--- Stores the pin, and discards the bundle, statement and keys of any previous pin.
-CREATE FUNCTION epoch_guard.set_pin(pin text, replace boolean DEFAULT false) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     pieces text[] := string_to_array(epoch_guard.trimmed(pin), ':');
@@ -26,6 +18,7 @@ DECLARE
     new_root bytea := epoch_guard.as_32_bytes(to_jsonb(pieces[3]));
     config epoch_guard.config;
 BEGIN
+    CALL epoch_guard.refill();
     IF pieces[1] <> 'epochd-root' OR cardinality(pieces) <> 3
         OR new_cluster IS NULL OR new_root IS NULL THEN
         PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'pin',

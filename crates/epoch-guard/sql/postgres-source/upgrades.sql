@@ -1,21 +1,4 @@
--- This file has helpers for upgrades. It also has functions that are called only by earlier migration
--- steps, or by transactions that are open during an upgrade.
-
--- Grants every existing writer the right to call the functions that a migration step has added for
--- writers.
-CREATE PROCEDURE epoch_guard.allow_added(VARIADIC names name[])
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    command text;
-BEGIN
-    FOR command IN
-        SELECT format('GRANT EXECUTE ON %s TO %s', added.target, a.grantee::regrole)
-        FROM epoch_guard.objects added, epoch_guard.objects admit, aclexplode(admit.acl) a
-        WHERE added.name = ANY (names) AND admit.name = 'admit' AND a.grantee NOT IN (0, admit.owner)
-    LOOP
-        EXECUTE command;
-    END LOOP;
-END $$;
+-- Helpers for the upgrade of an older guard.
 
 -- Waits for the transactions that may have begun before the upgrade to schema version 17, which added
 -- the floors. The first call of forget() runs this. A transaction keeps using the old, cached functions
@@ -124,42 +107,3 @@ CREATE FUNCTION epoch_guard.require_admission(scope text, new_scope text) RETURN
 LANGUAGE sql AS $$
     SELECT epoch_guard.require_admission('', scope, new_scope, 0)
 $$;
-
--- The check with which schema version 6 detected lost fences. The upgrade to version 8 calls it once.
--- cutoffs.sql has the current check.
-CREATE FUNCTION epoch_guard.is_seeded(database_id bigint, timeline text, trust_failover boolean)
-RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
-    SELECT database_id = epoch_guard.database_id()
-        AND (trust_failover OR timeline = epoch_guard.timeline())
-$$;
-
--- The objects below are needed only by a call that is already running during the upgrade to schema
--- version 18.
-CREATE TABLE epoch_guard.multiples (public_key bytea PRIMARY KEY, points epoch_guard.point[]);
-ALTER TABLE epoch_guard.multiples ALTER points SET STORAGE EXTERNAL;
-
--- Returns an array with only the negated key, which is the one entry that comb_sum() reads.
-CREATE FUNCTION epoch_guard.multiples_of(key bytea) RETURNS epoch_guard.point[] LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN nullif(ARRAY[epoch_guard.negated(epoch_guard.point_decode(key))], '{NULL}');
-END $$;
-
-CREATE FUNCTION epoch_guard.comb_sum(
-    s numeric, of_base epoch_guard.point[], k numeric, of_key epoch_guard.point[],
-    OUT x numeric, OUT y numeric
-) LANGUAGE plpgsql IMMUTABLE AS $$
-BEGIN
-    SELECT total.x, total.y INTO x, y FROM epoch_guard.sum_by_bits(s, k, of_key[1]) total;
-END $$;
-
-CREATE FUNCTION epoch_guard.lock_fence(
-    certificate text, scope text, operation text, config epoch_guard.config,
-    intent text, payload_sha256 bytea, OUT fence epoch_guard.fence, OUT raised boolean
-) LANGUAGE plpgsql AS $$
-DECLARE
-    locked CONSTANT record := epoch_guard.lock_fence(
-        certificate, scope, operation, config, intent, payload_sha256, at_once => false);
-BEGIN
-    fence := locked.fence;
-    raised := locked.raised;
-END $$;

@@ -32,47 +32,26 @@ BEGIN
     RETURN true;
 END $$;
 
--- Inserts the initial rows of a new guard, which a schema-only dump leaves out. Each refill_N() inserts
--- the rows of the migration steps up to N. scripts/guard-step adds each new step's row here.
+-- Inserts the initial rows of a guard that has none, as after a schema-only dump. Steps 1 to 6 are
+-- marked as breaking. scripts/guard-step enters the number of each new step here.
 CREATE PROCEDURE epoch_guard.refill() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    CALL epoch_guard.refill_15();
-    INSERT INTO epoch_guard.migration VALUES (16, false) ON CONFLICT DO NOTHING;
-    INSERT INTO epoch_guard.migration VALUES (17, false) ON CONFLICT DO NOTHING;
-    INSERT INTO epoch_guard.migration VALUES (18, false) ON CONFLICT DO NOTHING;
-    INSERT INTO epoch_guard.migration VALUES (19, false) ON CONFLICT DO NOTHING;
-END $$;
-
-CREATE PROCEDURE epoch_guard.refill_15() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    CALL epoch_guard.refill_14();
-    INSERT INTO epoch_guard.migration VALUES (15, false) ON CONFLICT DO NOTHING;
-    PERFORM epoch_guard.note_tables();
-END $$;
-
-CREATE PROCEDURE epoch_guard.refill_14() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    CALL epoch_guard.refill_13();
-    INSERT INTO epoch_guard.migration VALUES (14, false) ON CONFLICT DO NOTHING;
-END $$;
-
-CREATE PROCEDURE epoch_guard.refill_13() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-    CALL epoch_guard.refill_12();
-    INSERT INTO epoch_guard.migration VALUES (13, false) ON CONFLICT DO NOTHING;
-END $$;
-
--- Inserts the initial rows of migration steps 1 to 12, if the guard has no rows. Steps 1 to 6 are
--- marked as breaking.
-CREATE PROCEDURE epoch_guard.refill_12() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
     IF NOT EXISTS (SELECT FROM epoch_guard.migration) THEN
-        INSERT INTO epoch_guard.migration SELECT step, step <= 6 FROM generate_series(1, 12) step;
+        INSERT INTO epoch_guard.migration SELECT step, step <= 6 FROM generate_series(1, 20) step;
         INSERT INTO epoch_guard.config (database_id, timeline, intents_per_scope)
         VALUES (0, '', epoch_guard.unlimited());
         INSERT INTO epoch_guard.last_reseed DEFAULT VALUES;
         INSERT INTO epoch_guard.patience DEFAULT VALUES;
         PERFORM epoch_guard.store_comb(epoch_guard.negated_base());
-        CALL epoch_guard.begin_anew();
+        INSERT INTO epoch_guard.birth DEFAULT VALUES;
+        PERFORM epoch_guard.leave_witness(), setval('epoch_guard.checked_start', epoch_guard.start_id());
+        -- If the database already has rows, grants that have ended by now must not write. Oids below
+        -- 16384 belong to the system's tables.
+        PERFORM epoch_guard.raise_cutoff('epoch_guard.copy_cutoff', epoch_guard.to_ms(clock_timestamp()))
+        WHERE EXISTS (SELECT FROM pg_class
+            WHERE CASE WHEN relkind = 'r' AND oid >= 16384 AND relnamespace <> 'epoch_guard'::regnamespace
+                THEN pg_relation_size(oid) > 0 END);
+        PERFORM epoch_guard.expect_cutoff() WHERE EXISTS (SELECT FROM pg_subscription_rel);
     END IF;
+    PERFORM epoch_guard.note_tables();
 END $$;

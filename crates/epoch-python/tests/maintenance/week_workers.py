@@ -92,7 +92,6 @@ class Writer:
         self._uses_package = number % 2 == 0
         self._uses_intents = number % 4 < 2
         self._random = random.Random(number)
-        self._period = load.period
         self._former: list[Tenure] = []
         #: Like a pool, a worker has an old connection, and a new one for each maintenance step.
         self._connections: dict[str, Connection] = {}
@@ -149,8 +148,6 @@ class Writer:
 
     def _attempt(self, kind: Kind, tenure: Tenure, send: Send) -> str:
         id, started = str(uuid.uuid4()), time.monotonic()
-        # As in an application, a partition exists before a transaction that writes to it begins.
-        self._period = self._load.period
         try:
             send(self._connection(), tenure, id)
             outcome = ACKNOWLEDGED
@@ -250,7 +247,7 @@ class Writer:
     def _insert_entry(self, db: Connection, tenure: Tenure, id: str, number: int) -> None:
         db.execute(
             "INSERT INTO entry (period, id, account, number, epoch) VALUES (%s, %s, %s, %s, %s)",
-            [self._period, id, tenure.account, number, tenure.grant.epoch],
+            [self._load.period, id, tenure.account, number, tenure.grant.epoch],
         )
 
 

@@ -84,15 +84,15 @@ impl GuardBug {
     }
 }
 
-/// SQL that replaces text in the installed `lock_fence`. The SQL fails unless the text occurs
+/// SQL that replaces text in the installed `pass_fence`. The SQL fails unless the text occurs
 /// exactly once.
 fn replaced(old: &str, new: &str) -> String {
     format!(
         "DO $plant$ DECLARE source text := pg_get_functiondef(
-            'epoch_guard.lock_fence(text, text, text, epoch_guard.config, text, bytea, boolean)'::regprocedure);
+            'epoch_guard.pass_fence'::regproc);
         BEGIN
             IF cardinality(string_to_array(source, $old${old}$old$)) <> 2 THEN
-                RAISE 'the text to replace is not in lock_fence exactly once';
+                RAISE 'the text to replace is not in pass_fence exactly once';
             END IF;
             EXECUTE replace(source, $old${old}$old$, $new${new}$new$);
         END $plant$;"
@@ -161,6 +161,8 @@ fn a_scope_taken_from_the_certificate_fails_another_scope() -> Result<()> {
         "IF (claims.scope = scope",
         "scope := claims.scope; IF (claims.scope = scope",
     );
+    // The table's triggers would stop this bug by themselves.
+    let sql = format!("{sql} SELECT epoch_guard.unprotect('note')");
     let words = ["a certificate for", "found Admitted"];
     fails(&["another scope"], &sql, None, &words)
 }

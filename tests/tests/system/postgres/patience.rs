@@ -212,15 +212,14 @@ async fn a_batch_announces_its_scopes_until_the_table_of_locks_is_half_full() ->
 
 #[tokio::test]
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
-async fn an_admission_leaves_the_lock_timeout_alone_and_makes_a_raise_durable() -> Result<()> {
+async fn an_admission_leaves_the_lock_timeout_alone() -> Result<()> {
     let db = Database::new().await?;
     let script = format!(
-        "SET synchronous_commit = off; SET lock_timeout = '1min'; BEGIN; {}
-        SELECT current_setting('lock_timeout'), current_setting('synchronous_commit')",
+        "SET lock_timeout = '1min'; BEGIN; {} SHOW lock_timeout",
         admit("a", 1)
     );
     let rows = db.0.sql("db", &script).await?;
-    assert_eq!(rows.lines().last(), Some("1min|local"));
+    assert_eq!(rows.lines().last(), Some("1min"));
     Ok(())
 }
 

@@ -24,7 +24,8 @@ CREATE OR REPLACE FUNCTION curve_d() RETURNS numeric LANGUAGE sql IMMUTABLE AS '
 ALTER FUNCTION status SECURITY DEFINER; -- status(): differs in definition
 ALTER FUNCTION probe_ledger RESET search_path; -- probe_ledger(): differs in definition
 ALTER FUNCTION field_prime VOLATILE; -- field_prime(): differs in definition
-DROP PROCEDURE refill_13; -- refill_13(): only in the steps
+DROP FUNCTION stop_forgetting; -- stop_forgetting(pg_catalog.text): only in the steps
+CREATE FUNCTION live() RETURNS int LANGUAGE sql AS 'SELECT 1'; COMMENT ON FUNCTION live IS 'Retired: no'; -- live(): only in the source
 ALTER TABLE fence ALTER origin DROP NOT NULL; -- fence: differs in columns
 ALTER TABLE config ALTER signatures SET DEFAULT 2; -- config: differs in columns
 ALTER TABLE witness SET LOGGED; -- witness: differs in definition
@@ -116,7 +117,7 @@ async fn a_new_step_gets_functions_and_grants_and_keeps_what_is_written_by_hand(
     );
     checkout.insert_after(&privileges, "END $$;\n", &additions)?;
     checkout.insert_after(&privileges, "IN ('admit', ", "'for_writers', ")?;
-    checkout.insert_after(&privileges, "ON FUNCTION ", "epoch_guard.for_gateways, ")?;
+    checkout.insert_after(&privileges, "IN ('calls', ", "'for_gateways', ")?;
 
     let first = checkout.guard_step("trial").await?;
     first.exits(
@@ -130,10 +131,10 @@ async fn a_new_step_gets_functions_and_grants_and_keeps_what_is_written_by_hand(
     let step = format!("{STEPS}/{name}");
     checkout.insert_after(&step, &format!("VALUES ({version}, false);\n"), table)?;
     checkout.guard_step("trial").await?.exits(0, &[])?;
-    // The step replaces five functions: the two new ones, intended_for, allow_gateway and refill.
+    // The step replaces four functions: the two new ones, intended_for and refill.
     assert_eq!(
         checkout.read(&step)?.matches("CREATE OR REPLACE").count(),
-        5
+        4
     );
     let list = checkout.read(LIST_OF_STEPS)?;
     assert!(list.contains(&format!("VERSION: i32 = {version};")));

@@ -91,8 +91,9 @@ async fn an_upgrade_passes_an_open_write_but_the_first_rule_waits_for_it() -> Re
         pin()
     );
     owner.batch_execute(&trust).await?;
-    let write = admit_once("jobs/a", 2);
-    writer.batch_execute(&format!("BEGIN; {write}")).await?;
+    let (unused, write) = (admit_once("jobs/a", 2), admit_once("kept/a", 2));
+    let open = format!("BEGIN; {unused} {write}");
+    writer.batch_execute(&open).await?;
     owner.batch_execute(&steps[14..].concat()).await?;
 
     let forget = "SELECT epoch_guard.forget('jobs/', '30d')";

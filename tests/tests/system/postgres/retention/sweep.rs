@@ -29,11 +29,9 @@ async fn an_open_transaction_has_swept_nothing_and_its_commit_waits_for_nobody()
 
     // Neither a migration's lock nor a broken sweep fails a write.
     db.pass("31d").await?;
-    for table in ["call_order", "sweep_request"] {
-        db.run(&format!("BEGIN; LOCK {table}")).await?;
-        db.app.batch_execute(&bystander()).await?;
-        db.run("COMMIT").await?;
-    }
+    db.run("BEGIN; LOCK call_order").await?;
+    db.app.batch_execute(&bystander()).await?;
+    db.run("COMMIT").await?;
     db.run("DROP FUNCTION publish_floor_bounds").await?;
     db.pass_and_sweep("31d").await?;
     assert_eq!(db.scopes_in("fence").await, "jobs/a");

@@ -1,0 +1,79 @@
+-- The guard's work at a transaction's commit: it makes the commit durable, records what is left of an
+-- override's batch (overrides.sql), and sweeps a batch (sweep.sql).
+--
+-- Invariant: the commit of a raised fence is durable, whatever the transaction sets before or after it
+-- passes the fence. Otherwise a crash could lose an acknowledged barrier, and admit the old holder.
+
+-- Makes this transaction's commit wait for the disk. If no failover may lose a commit, it also waits
+-- for the synchronous standbys' disks.
+CREATE FUNCTION epoch_guard.make_durable() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('synchronous_commit') NOT IN ('on', 'remote_apply') THEN
+        PERFORM set_config('synchronous_commit', CASE WHEN trust_failover THEN 'on' ELSE 'local' END, true)
+        FROM epoch_guard.config WHERE single AND (trust_failover OR current_setting('synchronous_commit') = 'off');
+    END IF;
+END $$;
+
+-- This table is always empty. A row is inserted and deleted again only to queue the deferred trigger.
+CREATE UNLOGGED TABLE epoch_guard.commit_request (is_last boolean NOT NULL);
+
+-- Schedules at_commit(). It is scheduled once more for every 16 calls in the same transaction, so that
+-- the sweep keeps up with bulk writers. Each guard in the database counts in a setting of its own.
+CREATE FUNCTION epoch_guard.request_commit_work() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    counter CONSTANT text := 'epochd.commit_requests_' || 'epoch_guard.fence'::regclass::oid;
+BEGIN
+    IF set_config(counter, (concat(0, current_setting(counter, true))::integer + 1)::text, true)::integer % 16 = 1 THEN
+        PERFORM epoch_guard.defer_to_commit(false);
+    END IF;
+END $$;
+
+CREATE FUNCTION epoch_guard.defer_to_commit(is_last boolean) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    request tid;
+BEGIN
+    -- Defer the trigger explicitly, because the writer may have run SET CONSTRAINTS ALL IMMEDIATE.
+    SET CONSTRAINTS epoch_guard.at_commit DEFERRED;
+    INSERT INTO epoch_guard.commit_request VALUES (is_last) RETURNING ctid INTO request;
+    DELETE FROM epoch_guard.commit_request WHERE ctid = request;
+END $$;
+
+-- The deferred trigger. It first queues itself again, to run after the writer's own deferred triggers,
+-- which may wait for locks. PREPARE TRANSACTION and SET CONSTRAINTS also fire this trigger. It then
+-- sweeps nothing, because the transaction would go on holding the batch's locks, and queues itself for
+-- the real commit. It does that once for each query, because the query may end with COMMIT.
+CREATE FUNCTION epoch_guard.at_commit() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+BEGIN
+    -- Ignore other tables, to which another role may have attached this SECURITY DEFINER function.
+    IF TG_RELID <> 'epoch_guard.commit_request'::regclass THEN
+        RETURN NULL;
+    ELSIF NOT NEW.is_last THEN
+        PERFORM epoch_guard.defer_to_commit(true);
+        RETURN NULL;
+    END IF;
+    PERFORM epoch_guard.make_durable(),
+        CASE WHEN current_setting(epoch_guard.batch_setting(), true) <> '' THEN epoch_guard.record_batch(true) END,
+        set_config('epochd.commit_requests_' || 'epoch_guard.fence'::regclass::oid, '', true);
+    IF current_query() ~* 'prepare\s+transaction|set\s+constraints' THEN
+        PERFORM set_config('epochd.deferred_at', statement_timestamp()::text, true), epoch_guard.defer_to_commit(true)
+        WHERE current_setting('epochd.deferred_at', true) IS DISTINCT FROM statement_timestamp()::text;
+    ELSIF epoch_guard.is_sweep_due() THEN
+        BEGIN
+            PERFORM epoch_guard.sweep();
+        EXCEPTION
+            WHEN serialization_failure OR deadlock_detected OR lock_not_available OR read_only_sql_transaction THEN
+                -- Give up on this batch. A later write will sweep the same rows.
+                NULL;
+            WHEN OTHERS THEN
+                RAISE WARNING 'epochd guard: cannot delete expired rows: %', SQLERRM
+                    USING HINT = 'The write is not affected. Have the guard''s owner call sweep() for details.';
+        END;
+    END IF;
+    RETURN NULL;
+END $$;
+
+CREATE CONSTRAINT TRIGGER at_commit AFTER INSERT ON epoch_guard.commit_request
+    INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION epoch_guard.at_commit();
+ALTER TABLE epoch_guard.commit_request ENABLE ALWAYS TRIGGER at_commit;

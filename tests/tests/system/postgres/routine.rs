@@ -1,0 +1,56 @@
+//! This file tests the two commands that an operator runs regularly: `guard status` after an online
+//! schema change, and `guard install` from cron.
+
+use anyhow::{Result, ensure};
+
+use super::command_line::installed;
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn after_a_swap_by_rename_the_status_fails_until_the_owner_decides() -> Result<()> {
+    let (mut shell, postgres) = installed().await?;
+    let database = format!("--database {}", postgres.url("test", "db"));
+    let swap = "CREATE TABLE shadow (LIKE report);
+        BEGIN; ALTER TABLE report RENAME TO former; ALTER TABLE shadow RENAME TO report; COMMIT";
+    for (change, code) in [
+        (swap, 1),
+        ("DROP TABLE former", 1),
+        ("SELECT epoch_guard.protect('report', 'r/{id}')", 0),
+        (swap, 1),
+        ("SELECT epoch_guard.unprotect('report')", 0),
+    ] {
+        postgres.sql("db", change).await?;
+        // The install that cron runs must not make the guard forget the swap.
+        for command in ["status", "install", "status"] {
+            let shown = shell.run(format!("guard {command} {database}")).await?;
+            assert_eq!(shown.code, Some(code), "{change}: {command}: {shown:?}");
+        }
+        let problems = "SELECT problem FROM epoch_guard.problems() WHERE blocks";
+        let problems = postgres.sql("db", problems).await?;
+        assert_eq!(problems.contains("public.report"), code == 1, "{problems}");
+    }
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn an_install_that_changes_nothing_sends_no_ddl() -> Result<()> {
+    let (mut shell, postgres) = installed().await?;
+    let audit = "CREATE ROLE gateway LOGIN; CREATE ROLE person LOGIN; CREATE TABLE ddl (tag text);
+        CREATE FUNCTION log_ddl() RETURNS event_trigger SECURITY DEFINER LANGUAGE plpgsql
+            AS 'BEGIN INSERT INTO public.ddl VALUES (tg_tag); END';
+        CREATE EVENT TRIGGER log_ddl ON ddl_command_start EXECUTE FUNCTION log_ddl()";
+    postgres.sql("db", audit).await?;
+    let (url, pin) = (postgres.url("test", "db"), shell.cluster.pin()?);
+    let ddl_of_install = async |flags: &str| {
+        let install = format!("guard install --database {url} {flags}");
+        shell.json(install).await?;
+        postgres.sql("db", "DELETE FROM ddl RETURNING tag").await
+    };
+    let roles = "--owner owner --writer app --gateway gateway --maintainer person";
+    let flags = format!("--pin {pin} {roles} --set patience=5s");
+    ensure!(ddl_of_install(&flags).await?.contains("GRANT"));
+    assert_eq!(ddl_of_install("").await?, "");
+    assert_eq!(ddl_of_install(&flags).await?, "");
+    shell.cluster.unharmed()
+}
