@@ -230,6 +230,37 @@ async def test_a_statement_that_fails_or_is_never_sent_leaves_no_intent_and_no_d
     assert caplog.messages == []
 
 
+@pytest.mark.parametrize("sql", ["ROLLBACK", "ROLLBACK AND CHAIN"])
+def test_a_statement_that_rolls_back_is_no_write(
+    client: epochd.Client, db: Db, scope: str, sql: str
+) -> None:
+    with client.grant(scope, barriers=[db]) as g:
+        with pytest.raises(epochd.UsageError):
+            g.execute(db, sql, intent="one")
+        assert not g.execute(db, "SELECT", intent="one").replayed
+    assert (g.committed, db.autocommit) == (1, False)
+
+
+def test_a_connection_is_restored_or_closed_after_a_statement_that_no_pipeline_takes(
+    client: epochd.Client, db: Db, scope: str
+) -> None:
+    with client.grant(scope, barriers=[db]) as g, pytest.raises(psycopg.Error):
+        g.execute(db, "COPY (SELECT 1) TO STDOUT")
+    assert db.closed or (not db.autocommit and db.execute("SELECT 1").fetchone() == (1,))
+
+
+def test_a_block_whose_session_has_ended_before_its_commit_is_not_in_doubt(
+    client: epochd.Client, admin: Db, db: Db, scope: str
+) -> None:
+    pid = [db.info.backend_pid]
+    with client.grant(scope) as g, pytest.raises(psycopg.OperationalError), g.transaction(db):
+        admin.execute("SELECT pg_terminate_backend(%s)", pid)
+        until(
+            lambda: not admin.execute("SELECT FROM pg_stat_activity WHERE pid = %s", pid).rowcount
+        )
+    assert (g.committed, g.in_doubt) == (0, 0)
+
+
 def test_the_example_appends_once(
     client: epochd.Client, db: Db, scope: str, report_id: str
 ) -> None:
@@ -337,6 +368,24 @@ async def test_a_write_keeps_other_tasks_off_its_connection_and_can_be_cancelled
         assert write.cancelled() and g.in_doubt == 1 and not db.connection.autocommit
         async with entered(g.transaction(db.connection)) as admission:
             assert admission.revision == 1
+
+
+@pytest.mark.parametrize("database", ["psycopg-async"], indirect=True)
+@in_event_loop
+async def test_another_tasks_query_waits_for_the_write_and_gets_its_own_transaction(
+    client: epochd.Client, database: Database, gate: Gate, scope: str
+) -> None:
+    async with database.connect() as db, client.grant(scope) as g:
+        connection = db.connection
+        await settle(g, connection)
+        write = asyncio.create_task(g.execute(connection, "SELECT pg_advisory_xact_lock(7)"))
+        await asyncio.to_thread(gate.wait_for_commit)
+        other = asyncio.create_task(connection.execute("SELECT 42 AS answer"))
+        await asyncio.to_thread(gate.open)
+        assert (await write).rowcount == 1
+        assert await (await other).fetchone() == {"answer": 42}
+        assert not connection.autocommit
+        assert connection.info.transaction_status == psycopg.pq.TransactionStatus.INTRANS
 
 
 def test_no_statement_that_waits_has_the_certificate(

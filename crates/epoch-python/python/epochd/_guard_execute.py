@@ -79,7 +79,8 @@ async def _pipeline(guard: Guard, write: Write, statement: Statement) -> Execute
             )
     except NotAdmitted as stop:
         error = stop.__cause__
-        assert error is not None
+        if error is None:
+            return None
         state = diagnose(error)[0]
         # A pipeline reports a text with several statements as a syntax error.
         if state.startswith("ZE") or state in CAUSES or state == _SYNTAX_ERROR:

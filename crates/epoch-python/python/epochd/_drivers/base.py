@@ -64,7 +64,7 @@ class Result(NamedTuple):
 
 
 class NotAdmitted(Exception):  # noqa: N818 - the cause is the error
-    """A pipeline was rolled back before the application's statement ran. `__cause__` says why."""
+    """A pipeline has ended before the application's statement ran. `__cause__` has any error."""
 
 
 class Driver(ABC):
@@ -146,7 +146,7 @@ class Driver(ABC):
         return False
 
     def is_marked(self) -> bool:
-        """Whether `MARK` is on, in a transaction that is idle and not aborted. It does no I/O."""
+        """Whether `MARK` is on, in a transaction that is idle and not aborted. It sends nothing."""
         return False
 
     def learn_backend(self, pid: int) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import select
 import sys
 import weakref
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -17,7 +18,19 @@ from psycopg.transaction import BaseTransaction
 
 from .._errors import ABORTED, UsageError
 from .._supported import require_parts, require_referrers
-from .base import MARK, Driver, HasFailed, IsOpen, Result, Row, Statement, Values, pyformat
+from .base import (
+    MARK,
+    Driver,
+    HasFailed,
+    IsOpen,
+    NotAdmitted,
+    Result,
+    Row,
+    Statement,
+    Values,
+    pyformat,
+)
+from .psycopg_exclusive import exclusive
 from .psycopg_pipeline import Pipeline, has_rows, plain_cursor, result_of
 
 # A closed connection has the status UNKNOWN. It counts as idle, and its next statement raises.
@@ -34,7 +47,7 @@ class Psycopg(Driver):
     def __init__(self, connection: Any) -> None:
         self._connection = connection
         self.is_async = isinstance(connection, psycopg.AsyncConnection)
-        require_parts("psycopg", connection, "wait", "_num_transactions")
+        require_parts("psycopg", connection, "wait", "lock", "_num_transactions")
         if connection not in _is_direct:
             block = psycopg.Transaction(connection)
             require_parts("psycopg", block, "_stack_index", "_savepoint_name")
@@ -71,8 +84,12 @@ class Psycopg(Driver):
         committing: AbstractContextManager[None],
     ) -> tuple[Row, Result]:
         with self._reserved():
-            pipeline = Pipeline(self, self._connection, self._prepare())
-            return await pipeline.run(admission, statement, committing)
+            async with exclusive(self, self._connection):
+                if not self.can_pipeline():
+                    # Another task has begun a transaction during the wait for the connection.
+                    raise NotAdmitted
+                pipeline = Pipeline(self, self._connection, self._prepare())
+                return await pipeline.run(admission, statement, committing)
 
     def can_mark(self) -> bool:
         connection = self._connection
@@ -81,7 +98,12 @@ class Psycopg(Driver):
     def is_marked(self) -> bool:
         pgconn = self._connection.pgconn
         is_idle = pgconn.transaction_status == TransactionStatus.INTRANS
-        return is_idle and not pgconn.pipeline_status and pgconn.parameter_status(_MARK) == b"on"
+        if not is_idle or pgconn.pipeline_status or pgconn.parameter_status(_MARK) != b"on":
+            return False
+        # Unread input may be the end of the session. A COMMIT would then be in doubt.
+        poll = select.poll()
+        poll.register(pgconn.socket, select.POLLIN)
+        return not poll.poll(0)
 
     def learn_backend(self, pid: int) -> None:
         # A pooler makes up the process id that it gives its client.

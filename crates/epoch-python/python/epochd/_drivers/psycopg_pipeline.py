@@ -7,6 +7,7 @@ bad parameter. An intent would then be recorded without its write.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, ExitStack, suppress
 from typing import Any
@@ -37,24 +38,22 @@ class Pipeline:
         committing: AbstractContextManager[None],
     ) -> tuple[Row, Result]:
         connection, done = self._connection, self._driver.done
-        was_manual = not connection.autocommit
+        was_manual, handled = not connection.autocommit, sys.exc_info()[1]
         try:
             # Without autocommit, psycopg would send its own BEGIN, and wait for the answer.
             if was_manual:
                 await done(connection.set_autocommit(True))
             await self._exchange(admission, statement, committing)
+            if was_manual:
+                await done(connection.set_autocommit(False))
         except BaseException as error:
-            await self._driver.shielded(self._roll_back())
+            await self._driver.shielded(self._restore(autocommit=not was_manual))
+            _raise_hidden_interrupt(error, handled)
             is_answer = isinstance(error, psycopg.Error) and error.sqlstate
             has_not_run = self._admission.pgresult is None or _is_syntax_error(error)
             if is_answer and has_not_run and not is_disconnect(error):
                 raise NotAdmitted from error
             raise
-        finally:
-            # This fails only on a broken connection.
-            with suppress(psycopg.Error):
-                if was_manual:
-                    await done(connection.set_autocommit(False))
         return await done(self._admission.fetchone()), await result_of(self._driver, self._write)
 
     async def _exchange(
@@ -84,8 +83,8 @@ class Pipeline:
                 errors.append(error)
             if errors:
                 raise errors[0]
-            # Another task that uses this connection can abort the transaction, and get the error.
-            if self._control.statusmessage != "COMMIT":
+            is_undone = self._write.statusmessage in ("ROLLBACK", "PREPARE TRANSACTION")
+            if is_undone or self._control.statusmessage != "COMMIT":
                 raise UsageError(ABORTED)
 
     def _begin(self) -> str:
@@ -97,10 +96,20 @@ class Pipeline:
             words.append("READ ONLY" if connection.read_only else "READ WRITE")
         return " ".join(words)
 
-    async def _roll_back(self) -> None:
-        # A lost connection has rolled back already, and the original error gives the cause.
-        with suppress(psycopg.Error):
-            await self._driver.done(self._connection.rollback())
+    async def _restore(self, *, autocommit: bool) -> None:
+        """Leaves the connection as the caller gave it, or else closes it.
+
+        After Ctrl-C, a COPY, or a pooler's hang-up, psycopg may be unable to leave the pipeline.
+        """
+        connection, done = self._connection, self._driver.done
+        is_restored = False
+        # The original error gives the cause.
+        with suppress(Exception):
+            await done(connection.rollback())
+            await done(connection.set_autocommit(autocommit))
+            is_restored = not connection.pgconn.pipeline_status
+        if not is_restored and not connection.closed:
+            await done(connection.close())
 
 
 def plain_cursor(driver: Driver, connection: Any) -> Any:
@@ -117,6 +126,18 @@ def has_rows(cursor: Any) -> bool:
 async def result_of(driver: Driver, cursor: Any) -> Result:
     rows = await driver.done(cursor.fetchall()) if has_rows(cursor) else []
     return Result.of(cursor.rowcount, rows)
+
+
+def _raise_hidden_interrupt(error: BaseException, handled: BaseException | None) -> None:
+    """Raises the Ctrl-C behind an error of psycopg's clean-up, which a retry loop would swallow.
+
+    `handled` is the exception that the caller was handling before the pipeline began.
+    """
+    hidden = error.__context__
+    while hidden is not handled and isinstance(hidden, Exception):
+        hidden = hidden.__context__
+    if hidden is not handled and isinstance(hidden, (KeyboardInterrupt, SystemExit)):
+        raise hidden from None
 
 
 def _is_syntax_error(error: BaseException) -> bool:
