@@ -17,14 +17,17 @@ import { driverFor } from './drivers/index.js';
 import { isRolledBack, redact, sqlState, translated } from './failures.js';
 import { admissionAtOnce } from './guard.js';
 import { FenceWait, mayNest } from './nesting.js';
-import { callFirst, explainDisconnect, inNewTransaction } from './transaction.js';
+import { callFirst, explainDisconnect, inNewTransaction, requireNotAborted } from './transaction.js';
 import type { Database, Executed, TransactionOptions } from './types.js';
 import { checkTransaction, type Write } from './write.js';
 
 /** The statements that a batch takes. Others, such as CALL, could end its implicit transaction. */
 const PLAIN = /^\s*(insert|update|delete|merge|with|select)\b/i;
-/** A batch reports a text with several statements as a syntax error. */
-const SYNTAX_ERROR = '42601';
+/**
+ * The errors that a transaction may not have: a text with several statements (42601), and a prepared statement that a
+ * migration has outdated (0A000), or that a pooler has lost or doubled (26000, 42P05).
+ */
+const BATCH_ERRORS = ['42601', '0A000', '26000', '42P05'];
 
 /**
  * Each grant's latest batch on each pool. A grant's batches take turns, because the admission gives up if the fence
@@ -51,9 +54,11 @@ export async function execute(
   const wait = new FenceWait(lease, db);
   return inNewTransaction(lease, db, wait, async (driver) => {
     if (level) await driver.query(`SET TRANSACTION ISOLATION LEVEL ${level}`);
-    const [admission] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
+    const [admission, identity] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
     if (admission.replayed) return { ...admission, rowCount: 0, rows: [] };
     const result = await unlessAborted(lease.dismissal, () => driver.execute(statement));
+    // Only such a text can end the transaction without an error.
+    if (!PLAIN.test(sql) || sql.includes(';')) await requireNotAborted(driver.query, identity);
     if (lease.abandonment) throw lease.abandonment;
     return { ...admission, ...result };
   });
@@ -102,6 +107,6 @@ function inTurn<T>(lease: Lease, db: Database, send: () => Promise<T>): Promise<
 
 function needsTransaction(lease: Lease, end: BatchEnd): boolean {
   if (!('error' in end) || !isRolledBack(end.error)) return false;
-  if (sqlState(end.error) === SYNTAX_ERROR) return true;
+  if (BATCH_ERRORS.includes(sqlState(end.error))) return true;
   return !end.wasAdmitted && translated(end.error, lease.guardSchema) instanceof EpochError;
 }

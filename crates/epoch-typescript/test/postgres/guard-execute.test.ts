@@ -107,6 +107,21 @@ for (const driver of ['pg', 'pg with its option pipeline', 'postgres']) {
 for (const driver of ['pg', 'postgres']) {
   const pool = async (t: TestContext, url?: string) => used((await opened(t, driver, url)).root);
 
+  test(`${driver}: a text that rolls back is no write, and a new column fails none`, async (t) => {
+    const [db, row] = [await pool(t), subject()];
+    await using g = await client.grant(row.scope);
+    const undone = g.execute(db, `INSERT INTO note VALUES ('${row.id}', 'a'); ROLLBACK`);
+    await assert.rejects(undone, { name: 'UsageError' });
+    assert.deepEqual(await row.stored(), []);
+    assert.equal((await g.execute(db, 'SELECT 1; SELECT 2')).rowCount, 1);
+
+    await admin(`CREATE TABLE wide_${driver} AS SELECT 1 AS a; GRANT SELECT ON wide_${driver} TO app`);
+    const read = async () => (await g.execute(db, `SELECT * FROM wide_${driver}`)).rows;
+    assert.deepEqual(await read(), [{ a: 1 }]);
+    await admin(`ALTER TABLE wide_${driver} ADD b int`);
+    assert.deepEqual(await read(), [{ a: 1, b: null }]);
+  });
+
   test(`${driver}: a holder that has ended, or has not noticed its successor, writes nothing`, async (t) => {
     const [root, ended, row] = [await pool(t), subject(), subject()];
     await assert.rejects((await formerGrant(ended.scope)).execute(root, NOTE, [ended.id, 'late']), {

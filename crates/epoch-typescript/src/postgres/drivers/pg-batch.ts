@@ -84,6 +84,7 @@ function withJsonAsText(value: unknown): unknown {
 
 function encodable(value: unknown): boolean {
   if (Array.isArray(value)) return value.every(encodable);
-  if (value === null || value instanceof Date || ArrayBuffer.isView(value)) return true;
+  if (value instanceof Date) return !Number.isNaN(value.getTime());
+  if (value === null || ArrayBuffer.isView(value)) return true;
   return ['string', 'number', 'boolean', 'bigint', 'undefined'].includes(typeof value);
 }

@@ -111,7 +111,10 @@ async function sendBatch(sql: Reserved4, batch: Batch): Promise<BatchEnd | undef
   }
 }
 
-function resultOf(rows: Rows): Result {
+function resultOf(results: Rows): Result {
+  // A text with several statements may give an array of results.
+  const last = results.at(-1);
+  const rows = Array.isArray(last) && 'command' in last ? (last as Rows) : results;
   return { rowCount: rows.count ?? rows.length, rows: [...rows] };
 }
 
