@@ -24,8 +24,6 @@ class Job(NamedTuple):
 def consume(client: epochd.Client, db: psycopg.Connection, shard: int, jobs: Iterable[Job]) -> None:
     with client.grant(f"payments/{shard}", wait="1m") as g:
         for job in jobs:
-            with g.transaction(db, intent=job.id) as admission:
-                if not admission.replayed:
-                    row = (shard, job.account, job.cents)
-                    db.execute("INSERT INTO payment VALUES (%s, %s, %s)", row)
+            row = (shard, job.account, job.cents)
+            g.execute(db, "INSERT INTO payment VALUES (%s, %s, %s)", row, intent=job.id)
             job.acknowledge()

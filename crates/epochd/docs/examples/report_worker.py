@@ -40,10 +40,10 @@ def sign(g: epochd.Grant, db: psycopg.Connection, id: str, name: str) -> bytes |
 
 
 def append(g: epochd.Grant, db: psycopg.Connection, id: str, line: str, job_id: str) -> bool:
-    """Appends the line once for each job. Returns whether this call has changed the report."""
+    """Appends the line once for each job. Returns false if the job has run before."""
     sql = "UPDATE report SET body = body || %s WHERE id = %s"
     result = g.execute(db, sql, (line, id), intent=job_id)
-    return result.rowcount == 1
+    return not result.replayed
 
 
 @epochd.fenced("reports/{id}", wait="1m")
