@@ -30,7 +30,7 @@ from .base import (
     Values,
     pyformat,
 )
-from .psycopg_exclusive import exclusive
+from .psycopg_exclusive import exclusively
 from .psycopg_pipeline import Pipeline, has_rows, plain_cursor, result_of
 
 # A closed connection has the status UNKNOWN. It counts as idle, and its next statement raises.
@@ -83,13 +83,15 @@ class Psycopg(Driver):
         statement: Statement,
         committing: AbstractContextManager[None],
     ) -> tuple[Row, Result]:
+        async def run() -> tuple[Row, Result]:
+            if not self.can_pipeline():
+                # Another task has begun a transaction during the wait for the connection.
+                raise NotAdmitted
+            pipeline = Pipeline(self, self._connection, self._prepare())
+            return await pipeline.run(admission, statement, committing)
+
         with self._reserved():
-            async with exclusive(self, self._connection):
-                if not self.can_pipeline():
-                    # Another task has begun a transaction during the wait for the connection.
-                    raise NotAdmitted
-                pipeline = Pipeline(self, self._connection, self._prepare())
-                return await pipeline.run(admission, statement, committing)
+            return await exclusively(self, self._connection, run)
 
     def can_mark(self) -> bool:
         connection = self._connection

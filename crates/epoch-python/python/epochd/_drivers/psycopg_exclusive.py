@@ -7,12 +7,13 @@ the connection.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, TypeVar
 
 from .base import Driver
+
+T = TypeVar("T")
 
 #: The lock that this thread or task holds. A clean-up that runs in a task of its own inherits it.
 _held: ContextVar[_HeldLock | None] = ContextVar("epochd_held_lock", default=None)
@@ -41,15 +42,25 @@ class _HeldLock:
             await self._lock.__aexit__(*error)
 
 
-@asynccontextmanager
-async def exclusive(driver: Driver, connection: Any) -> AsyncIterator[None]:
+async def exclusively(driver: Driver, connection: Any, steps: Callable[[], Awaitable[T]]) -> T:
+    """Runs `steps` under the connection's lock.
+
+    The lock is entered directly. Inside an adapter or a generator, Ctrl-C could leave it locked.
+    """
     lock = connection.lock
-    async with driver.entered(lock):
-        stand_in = _HeldLock(lock)
-        token = _held.set(stand_in)
-        try:
-            connection.lock = stand_in
-            yield
-        finally:
-            connection.lock = lock
-            _held.reset(token)
+    if driver.is_async:
+        async with lock:
+            return await _as_holder(connection, lock, steps)
+    with lock:
+        return await _as_holder(connection, lock, steps)
+
+
+async def _as_holder(connection: Any, lock: Any, steps: Callable[[], Awaitable[T]]) -> T:
+    stand_in = _HeldLock(lock)
+    token = _held.set(stand_in)
+    try:
+        connection.lock = stand_in
+        return await steps()
+    finally:
+        connection.lock = lock
+        _held.reset(token)
