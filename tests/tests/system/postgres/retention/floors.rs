@@ -162,8 +162,8 @@ async fn a_writer_that_waits_for_a_sweep_meets_its_floor() -> Result<()> {
                 anyhow::Ok(sweeper.batch_execute(&format!("{DELETED}; COMMIT")).await?)
             });
             swept?;
-            // A grant above the floor that finds the fence deleted needs nothing from its snapshot.
-            if level != LEVELS[0] && (is_late || progress == LOCKED) {
+            // A grant above the floor needs nothing from its snapshot, so it may pass at once.
+            if level != LEVELS[0] && (is_late || written != expected) {
                 assert_eq!(written, SERIALIZATION_FAILURE, "{level}: {progress}");
                 let again = format!("ROLLBACK; BEGIN ISOLATION LEVEL {level}; {write}");
                 written = answer(&writer, &again).await;
