@@ -36,8 +36,9 @@ CREATE SEQUENCE epoch_guard.arrival_cutoff MINVALUE 0;
 CREATE SEQUENCE epoch_guard.examined_triggers MINVALUE -9223372036854775808;
 
 -- The names under which tables were protected. Triggers follow a renamed table, so the status needs
--- these names to notice that another table has taken its place. Like `seen_trigger`, it has no key.
-CREATE TABLE epoch_guard.protected_name (name text COLLATE "C" NOT NULL);
+-- these names to notice that another table has taken its place. `target` is the table that had the name
+-- when the guard last looked, or NULL. Like `seen_trigger`, this table has no key.
+CREATE TABLE epoch_guard.protected_name (name text COLLATE "C" NOT NULL, target oid);
 ALTER TABLE epoch_guard.protected_name REPLICA IDENTITY FULL;
 
 -- Examines new triggers, for protect() and `epochctl guard install`. If rows have arrived without their
@@ -53,8 +54,10 @@ BEGIN
         SELECT ctid FROM epoch_guard.seen_trigger s WHERE NOT EXISTS (
             SELECT FROM pg_trigger t WHERE t.oid = s.trigger AND t.xmin = s.written_by)
         FOR UPDATE SKIP LOCKED));
+    UPDATE epoch_guard.protected_name SET target = NULL WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM epoch_guard.protected_name WHERE target::regclass::text <> name FOR UPDATE SKIP LOCKED));
     INSERT INTO epoch_guard.protected_name
-    SELECT target::regclass::text FROM epoch_guard.insert_triggers JOIN pg_class c ON c.oid = target
+    SELECT target::regclass::text, target FROM epoch_guard.insert_triggers JOIN pg_class c ON c.oid = target
     WHERE NOT relispartition AND relpersistence <> 't' EXCEPT TABLE epoch_guard.protected_name;
 END $$;
 

@@ -1,5 +1,4 @@
--- The guard's work at a transaction's commit: it makes the commit durable, records what is left of an
--- override's batch (overrides.sql), and sweeps a batch (sweep.sql).
+-- The guard's work at a transaction's commit: it makes the commit durable, and sweeps a batch (sweep.sql).
 --
 -- Invariant: the commit of a raised fence is durable, whatever the transaction sets before or after it
 -- passes the fence. Otherwise a crash could lose an acknowledged barrier, and admit the old holder.
@@ -23,43 +22,45 @@ CREATE FUNCTION epoch_guard.request_commit_work() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     counter CONSTANT text := 'epochd.commit_requests_' || 'epoch_guard.fence'::regclass::oid;
+    earlier CONSTANT integer := concat(0, current_setting(counter, true));
 BEGIN
-    IF set_config(counter, (concat(0, current_setting(counter, true))::integer + 1)::text, true)::integer % 16 = 1 THEN
-        PERFORM epoch_guard.defer_to_commit(false);
+    PERFORM set_config(counter, (earlier + 1)::text, true);
+    IF earlier % 16 = 0 THEN
+        PERFORM epoch_guard.queue_at_commit(is_last => false);
     END IF;
 END $$;
 
-CREATE FUNCTION epoch_guard.defer_to_commit(is_last boolean) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION epoch_guard.queue_at_commit(is_last boolean) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     request tid;
 BEGIN
-    -- Defer the trigger explicitly, because the writer may have run SET CONSTRAINTS ALL IMMEDIATE.
-    SET CONSTRAINTS epoch_guard.at_commit DEFERRED;
+    IF NOT is_last THEN
+        -- Defer the trigger explicitly, because the writer may have run SET CONSTRAINTS ALL IMMEDIATE.
+        SET CONSTRAINTS epoch_guard.at_commit DEFERRED;
+    END IF;
     INSERT INTO epoch_guard.commit_request VALUES (is_last) RETURNING ctid INTO request;
     DELETE FROM epoch_guard.commit_request WHERE ctid = request;
 END $$;
 
 -- The deferred trigger. It first queues itself again, to run after the writer's own deferred triggers,
--- which may wait for locks. PREPARE TRANSACTION and SET CONSTRAINTS also fire this trigger. It then
--- sweeps nothing, because the transaction would go on holding the batch's locks, and queues itself for
--- the real commit. It does that once for each query, because the query may end with COMMIT.
+-- which may wait for locks. SET CONSTRAINTS also fires this trigger. The second run then starts at once,
+-- inside the first, and queues the work anew for the real commit. PREPARE TRANSACTION sweeps nothing,
+-- because the transaction would go on holding the batch's locks.
 CREATE FUNCTION epoch_guard.at_commit() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
 BEGIN
     -- Ignore other tables, to which another role may have attached this SECURITY DEFINER function.
     IF TG_RELID <> 'epoch_guard.commit_request'::regclass THEN
         RETURN NULL;
+    ELSIF pg_trigger_depth() > 1 THEN
+        PERFORM epoch_guard.queue_at_commit(is_last => false);
+        RETURN NULL;
     ELSIF NOT NEW.is_last THEN
-        PERFORM epoch_guard.defer_to_commit(true);
+        PERFORM epoch_guard.queue_at_commit(is_last => true);
         RETURN NULL;
     END IF;
-    PERFORM epoch_guard.make_durable(),
-        CASE WHEN current_setting(epoch_guard.batch_setting(), true) <> '' THEN epoch_guard.record_batch(true) END,
-        set_config('epochd.commit_requests_' || 'epoch_guard.fence'::regclass::oid, '', true);
-    IF current_query() ~* 'prepare\s+transaction|set\s+constraints' THEN
-        PERFORM set_config('epochd.deferred_at', statement_timestamp()::text, true), epoch_guard.defer_to_commit(true)
-        WHERE current_setting('epochd.deferred_at', true) IS DISTINCT FROM statement_timestamp()::text;
-    ELSIF epoch_guard.is_sweep_due() THEN
+    PERFORM epoch_guard.make_durable();
+    IF epoch_guard.is_sweep_due() AND coalesce(current_query(), '') !~* 'prepare\s+transaction|set\s+constraints' THEN
         BEGIN
             PERFORM epoch_guard.sweep();
         EXCEPTION

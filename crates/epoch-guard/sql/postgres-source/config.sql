@@ -90,7 +90,8 @@ BEGIN
     -- this function to a table that the role owns. That table's column types could then run the role's
     -- code with the rights of the guard's owner.
     IF TG_RELID = 'epoch_guard.config'::regclass THEN
-        PERFORM setval('epoch_guard.generation', NEW.generation), epoch_guard.make_durable();
+        PERFORM setval('epoch_guard.generation', NEW.generation);
+        PERFORM epoch_guard.make_durable();
     END IF;
     RETURN NULL;
 END $$;

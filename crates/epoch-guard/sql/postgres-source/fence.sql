@@ -69,6 +69,7 @@ DECLARE
     claims epoch_guard.claims;
     cutoff bigint;
     standing text;
+    mark bigint;
     locked record;
     facts jsonb;
     detail jsonb;
@@ -125,8 +126,13 @@ BEGIN
     END IF;
 
     -- Announce the verified epoch, as superseded() reads it.
-    PERFORM CASE WHEN NOT epoch_guard.announce_first(mark) THEN epoch_guard.announce(mark) END FROM unnest(
-        ARRAY[-claims.epoch, epoch_guard.mark(int8send(-claims.epoch) || convert_to(scope, 'UTF8'))]) mark;
+    FOREACH mark IN ARRAY
+        ARRAY[-claims.epoch, epoch_guard.mark(int8send(-claims.epoch) || convert_to(scope, 'UTF8'))]
+    LOOP
+        IF NOT epoch_guard.announce_first(mark) THEN
+            PERFORM epoch_guard.announce(mark);
+        END IF;
+    END LOOP;
     IF seen.scope IS NOT NULL THEN
         SELECT * INTO fence FROM epoch_guard.fence f WHERE f.scope = scope FOR UPDATE SKIP LOCKED;
     END IF;
@@ -174,9 +180,11 @@ BEGIN
     ELSIF answer IS NOT NULL THEN
         PERFORM epoch_guard.record_proof(scope, claims.epoch, cutoff);
     END IF;
-    PERFORM epoch_guard.leave_witness(), epoch_guard.request_commit_work(), CASE
-        WHEN claims.epoch > coalesce(pg_sequence_last_value('epoch_guard.newest_epoch'), 0)
-        THEN setval('epoch_guard.newest_epoch', claims.epoch) END;
+    PERFORM epoch_guard.leave_witness();
+    PERFORM epoch_guard.request_commit_work();
+    IF claims.epoch > coalesce(pg_sequence_last_value('epoch_guard.newest_epoch'), 0) THEN
+        PERFORM setval('epoch_guard.newest_epoch', claims.epoch);
+    END IF;
 
     IF inserted THEN
         fence.admitted_by := NULL;

@@ -23,6 +23,7 @@ CREATE SCHEMA epoch_guard;
 \ir protect.sql
 \ir templates.sql
 \ir overrides.sql
+\ir override_batches.sql
 \ir refusals.sql
 \ir at_commit.sql
 

@@ -60,16 +60,24 @@ BEGIN
     PERFORM epoch_guard.scope_sql(target, template, 'OLD');
     old_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'OLD');
     new_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'NEW');
-    PERFORM epoch_guard.drop_triggers(target) WHERE EXISTS (
+    -- The triggers differ if they are those of version 6, if a row trigger is missing, if a partition was
+    -- protected by itself, or if the template is another, as given or as enforced after a column's rename.
+    IF EXISTS (
         SELECT FROM pg_trigger t JOIN pg_class c ON c.oid = tgrelid
         WHERE tgrelid IN (SELECT epoch_guard.table_tree(target)) AND tgfoid = 'epoch_guard.refuse_change'::regproc
-            AND (tgname = 'epoch_protect_truncate' OR 3 <> (SELECT count(*) FROM pg_trigger
-                    WHERE tgrelid = t.tgrelid AND tgname ~ '^epoch_protect_(insert|update|delete)$')
-                OR CASE WHEN tgtype <> 5 OR tgparentid <> 0 AND tgrelid <> target THEN false
-                    WHEN relispartition AND tgrelid <> target
-                        OR epoch_guard.given_template(t.oid) IS DISTINCT FROM template THEN true
-                    ELSE epoch_guard.scope_sql(target, epoch_guard.enforced_template(t.oid), 'NEW')
-                        <> epoch_guard.scope_sql(target, template, 'NEW') END));
+        AND CASE
+            WHEN tgname = 'epoch_protect_truncate' THEN true
+            WHEN 3 <> (SELECT count(*) FROM pg_trigger
+                WHERE tgrelid = t.tgrelid AND tgname ~ '^epoch_protect_(insert|update|delete)$') THEN true
+            -- Only the insert trigger, of tgtype 5, shows the template.
+            WHEN tgtype <> 5 THEN false
+            WHEN relispartition AND tgrelid <> target THEN tgparentid = 0
+            WHEN epoch_guard.given_template(t.oid) IS DISTINCT FROM template THEN true
+            ELSE epoch_guard.scope_sql(target, epoch_guard.enforced_template(t.oid), 'NEW')
+                <> epoch_guard.scope_sql(target, template, 'NEW') END
+    ) THEN
+        PERFORM epoch_guard.drop_triggers(target);
+    END IF;
     FOR member IN
         SELECT oid::regclass AS name, relispartition AND oid <> target OR EXISTS (SELECT FROM pg_trigger
             WHERE (tgrelid, tgfoid) = (c.oid, 'epoch_guard.refuse_change'::regproc)) AS has_row_triggers

@@ -37,7 +37,8 @@ BEGIN
             taken := epoch_guard.take_fence(first);
             fence := taken.fence;
             inserted := taken.inserted;
-            PERFORM set_config('lock_timeout', lock_timeout, true), set_config('epochd.stalled', '', true);
+            PERFORM set_config('lock_timeout', lock_timeout, true);
+            PERFORM set_config('epochd.stalled', '', true);
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
             inserted := NULL;

@@ -170,6 +170,12 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     FROM epoch_guard.protected_name JOIN pg_class c ON c.oid::regclass::text = name AND relkind IN ('r', 'p')
     WHERE c.oid NOT IN (SELECT p.name FROM protected p)
     UNION ALL
+    SELECT DISTINCT false, format('the protected table %s was renamed or dropped, so the guard cannot tell '
+            || 'whether an unprotected table has taken its place', name),
+        'protect any such table, and run `epochctl guard install`'
+    FROM epoch_guard.protected_name WHERE target::regclass::text NOT IN (SELECT name FROM epoch_guard.protected_name)
+        AND name NOT IN (SELECT oid::regclass::text FROM pg_class WHERE relkind IN ('r', 'p'))
+    UNION ALL
     SELECT false, format('rows of %s were written without the guard and may lack fences, so grants from '
             || 'before must prove that they are still held',
             string_agg(DISTINCT coalesce(pg_partition_root(target), target::regclass)::text, ', ')),

@@ -44,7 +44,8 @@ BEGIN
         INSERT INTO epoch_guard.patience DEFAULT VALUES;
         PERFORM epoch_guard.store_comb(epoch_guard.negated_base());
         INSERT INTO epoch_guard.birth DEFAULT VALUES;
-        PERFORM epoch_guard.leave_witness(), setval('epoch_guard.checked_start', epoch_guard.start_id());
+        PERFORM epoch_guard.leave_witness();
+        PERFORM setval('epoch_guard.checked_start', epoch_guard.start_id());
         -- If the database already has rows, grants that have ended by now must not write. Oids below
         -- 16384 belong to the system's tables.
         PERFORM epoch_guard.raise_cutoff('epoch_guard.copy_cutoff', epoch_guard.to_ms(clock_timestamp()))

@@ -10,9 +10,10 @@ DO $$ BEGIN
     INSERT INTO epoch_guard.birth (inherited) SELECT xmin FROM epoch_guard.migration WHERE version = 1;
     UPDATE epoch_guard.birth SET first_xmin = xmin WHERE single;
 END $$;
-CREATE TABLE epoch_guard.protected_name (name text COLLATE "C" NOT NULL);
+CREATE TABLE epoch_guard.protected_name (name text COLLATE "C" NOT NULL, target oid);
 ALTER TABLE epoch_guard.protected_name REPLICA IDENTITY FULL;
 CREATE UNLOGGED TABLE epoch_guard.commit_request (is_last boolean NOT NULL);
+CREATE UNLOGGED TABLE epoch_guard.open_batch ();
 CREATE VIEW epoch_guard.admitted AS
     SELECT scope, ctid AS place FROM epoch_guard.fence WHERE admitted_by = pg_current_xact_id() AND age(xmin) <= 0;
 CREATE VIEW epoch_guard.cache_key AS
@@ -233,17 +234,15 @@ AS $function$
 BEGIN
     IF TG_RELID <> 'epoch_guard.commit_request'::regclass THEN
         RETURN NULL;
+    ELSIF pg_trigger_depth() > 1 THEN
+        PERFORM epoch_guard.queue_at_commit(is_last => false);
+        RETURN NULL;
     ELSIF NOT NEW.is_last THEN
-        PERFORM epoch_guard.defer_to_commit(true);
+        PERFORM epoch_guard.queue_at_commit(is_last => true);
         RETURN NULL;
     END IF;
-    PERFORM epoch_guard.make_durable(),
-        CASE WHEN current_setting(epoch_guard.batch_setting(), true) <> '' THEN epoch_guard.record_batch(true) END,
-        set_config('epochd.commit_requests_' || 'epoch_guard.fence'::regclass::oid, '', true);
-    IF current_query() ~* 'prepare\s+transaction|set\s+constraints' THEN
-        PERFORM set_config('epochd.deferred_at', statement_timestamp()::text, true), epoch_guard.defer_to_commit(true)
-        WHERE current_setting('epochd.deferred_at', true) IS DISTINCT FROM statement_timestamp()::text;
-    ELSIF epoch_guard.is_sweep_due() THEN
+    PERFORM epoch_guard.make_durable();
+    IF epoch_guard.is_sweep_due() AND coalesce(current_query(), '') !~* 'prepare\s+transaction|set\s+constraints' THEN
         BEGIN
             PERFORM epoch_guard.sweep();
         EXCEPTION
@@ -279,7 +278,8 @@ BEGIN
             taken := epoch_guard.take_fence(first);
             fence := taken.fence;
             inserted := taken.inserted;
-            PERFORM set_config('lock_timeout', lock_timeout, true), set_config('epochd.stalled', '', true);
+            PERFORM set_config('lock_timeout', lock_timeout, true);
+            PERFORM set_config('epochd.stalled', '', true);
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
             inserted := NULL;
@@ -331,6 +331,23 @@ BEGIN
     cutoff := epoch_guard.cutoff(config);
     RETURN CASE WHEN epoch_guard.standing(epoch_guard.unverified(certificate), config, cutoff) <> 'good'
         THEN epoch_guard.challenge_for(cutoff) END;
+END $function$;
+
+CREATE OR REPLACE FUNCTION epoch_guard.close_batch()
+ RETURNS trigger
+ LANGUAGE plpgsql
+ SECURITY DEFINER
+ SET search_path TO 'pg_catalog', 'pg_temp'
+ SET enable_seqscan TO 'off'
+AS $function$
+BEGIN
+    PERFORM epoch_guard.record_batch(true);
+    IF EXISTS (SELECT FROM epoch_guard.open_batch WHERE ctid = NEW.ctid) THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'override',
+            'a RESET has dropped scopes that the override has changed, so the guard cannot record them',
+            'run the transaction again without that RESET, or call protect() for the new partition''s parent first');
+    END IF;
+    RETURN NULL;
 END $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.confirm_grant(certificate text, scope text, confirmed text)
@@ -454,16 +471,21 @@ BEGIN
     PERFORM epoch_guard.scope_sql(target, template, 'OLD');
     old_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'OLD');
     new_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'NEW');
-    PERFORM epoch_guard.drop_triggers(target) WHERE EXISTS (
+    IF EXISTS (
         SELECT FROM pg_trigger t JOIN pg_class c ON c.oid = tgrelid
         WHERE tgrelid IN (SELECT epoch_guard.table_tree(target)) AND tgfoid = 'epoch_guard.refuse_change'::regproc
-            AND (tgname = 'epoch_protect_truncate' OR 3 <> (SELECT count(*) FROM pg_trigger
-                    WHERE tgrelid = t.tgrelid AND tgname ~ '^epoch_protect_(insert|update|delete)$')
-                OR CASE WHEN tgtype <> 5 OR tgparentid <> 0 AND tgrelid <> target THEN false
-                    WHEN relispartition AND tgrelid <> target
-                        OR epoch_guard.given_template(t.oid) IS DISTINCT FROM template THEN true
-                    ELSE epoch_guard.scope_sql(target, epoch_guard.enforced_template(t.oid), 'NEW')
-                        <> epoch_guard.scope_sql(target, template, 'NEW') END));
+        AND CASE
+            WHEN tgname = 'epoch_protect_truncate' THEN true
+            WHEN 3 <> (SELECT count(*) FROM pg_trigger
+                WHERE tgrelid = t.tgrelid AND tgname ~ '^epoch_protect_(insert|update|delete)$') THEN true
+            WHEN tgtype <> 5 THEN false
+            WHEN relispartition AND tgrelid <> target THEN tgparentid = 0
+            WHEN epoch_guard.given_template(t.oid) IS DISTINCT FROM template THEN true
+            ELSE epoch_guard.scope_sql(target, epoch_guard.enforced_template(t.oid), 'NEW')
+                <> epoch_guard.scope_sql(target, template, 'NEW') END
+    ) THEN
+        PERFORM epoch_guard.drop_triggers(target);
+    END IF;
     FOR member IN
         SELECT oid::regclass AS name, relispartition AND oid <> target OR EXISTS (SELECT FROM pg_trigger
             WHERE (tgrelid, tgfoid) = (c.oid, 'epoch_guard.refuse_change'::regproc)) AS has_row_triggers
@@ -542,18 +564,6 @@ BEGIN
     );
 END $function$;
 
-CREATE OR REPLACE FUNCTION epoch_guard.defer_to_commit(is_last boolean)
- RETURNS void
- LANGUAGE plpgsql
-AS $function$
-DECLARE
-    request tid;
-BEGIN
-    SET CONSTRAINTS epoch_guard.at_commit DEFERRED;
-    INSERT INTO epoch_guard.commit_request VALUES (is_last) RETURNING ctid INTO request;
-    DELETE FROM epoch_guard.commit_request WHERE ctid = request;
-END $function$;
-
 CREATE OR REPLACE FUNCTION epoch_guard.drop_triggers(target regclass)
  RETURNS void
  LANGUAGE plpgsql
@@ -617,8 +627,10 @@ CREATE OR REPLACE FUNCTION epoch_guard.enter_ledger()
 AS $function$
 BEGIN
     PERFORM set_config('idle_in_transaction_session_timeout', '3s', true);
-    PERFORM CASE WHEN current_setting('synchronous_commit') = 'off'
-        THEN set_config('synchronous_commit', 'on', true) END, epoch_guard.make_durable();
+    IF current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+    PERFORM epoch_guard.make_durable();
 END $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.examine_triggers(renewed oid[])
@@ -986,8 +998,10 @@ BEGIN
         SELECT ctid FROM epoch_guard.seen_trigger s WHERE NOT EXISTS (
             SELECT FROM pg_trigger t WHERE t.oid = s.trigger AND t.xmin = s.written_by)
         FOR UPDATE SKIP LOCKED));
+    UPDATE epoch_guard.protected_name SET target = NULL WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM epoch_guard.protected_name WHERE target::regclass::text <> name FOR UPDATE SKIP LOCKED));
     INSERT INTO epoch_guard.protected_name
-    SELECT target::regclass::text FROM epoch_guard.insert_triggers JOIN pg_class c ON c.oid = target
+    SELECT target::regclass::text, target FROM epoch_guard.insert_triggers JOIN pg_class c ON c.oid = target
     WHERE NOT relispartition AND relpersistence <> 't' EXCEPT TABLE epoch_guard.protected_name;
 END $function$;
 
@@ -1025,7 +1039,9 @@ BEGIN
     END IF;
     INSERT INTO epoch_guard.overridden (reason) VALUES (reason) ON CONFLICT DO NOTHING;
     PERFORM set_config('epochd.override_batches', epoch_guard.batches()::text, true);
-    PERFORM epoch_guard.pause_writers() WHERE pause_writers;
+    IF pause_writers THEN
+        PERFORM epoch_guard.pause_writers();
+    END IF;
 END $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.override_scope(scope text)
@@ -1034,15 +1050,16 @@ CREATE OR REPLACE FUNCTION epoch_guard.override_scope(scope text)
 AS $function$
 DECLARE
     setting CONSTANT pg_catalog.text := epoch_guard.batch_setting();
-    batch CONSTANT pg_catalog.text := coalesce(pg_catalog.current_setting(setting, true), '');
+    batch pg_catalog.text := coalesce(pg_catalog.current_setting(setting, true), '');
 BEGIN
     IF pg_catalog.octet_length(scope) OPERATOR(pg_catalog.<=) 512 AND scope OPERATOR(pg_catalog.!~~) E'%\n%' THEN
         IF batch OPERATOR(pg_catalog.=) '' THEN
-            PERFORM epoch_guard.request_commit_work();
+            SET CONSTRAINTS epoch_guard.close_batch DEFERRED;
+            INSERT INTO epoch_guard.open_batch DEFAULT VALUES RETURNING ctid INTO batch;
         END IF;
-        IF (pg_catalog.octet_length(pg_catalog.set_config(setting,
-            batch OPERATOR(pg_catalog.||) (E'\n' OPERATOR(pg_catalog.||) scope), true))
-            OPERATOR(pg_catalog./) 8) OPERATOR(pg_catalog.+) 32 OPERATOR(pg_catalog.>) epoch_guard.batches() THEN
+        batch := pg_catalog.set_config(setting, batch OPERATOR(pg_catalog.||) (E'\n' OPERATOR(pg_catalog.||) scope), true);
+        IF (pg_catalog.octet_length(batch) OPERATOR(pg_catalog./) 8) OPERATOR(pg_catalog.+) 32
+            OPERATOR(pg_catalog.>) epoch_guard.batches() THEN
             PERFORM epoch_guard.record_batch(false);
         END IF;
     END IF;
@@ -1063,6 +1080,7 @@ DECLARE
     claims epoch_guard.claims;
     cutoff bigint;
     standing text;
+    mark bigint;
     locked record;
     facts jsonb;
     detail jsonb;
@@ -1117,8 +1135,13 @@ BEGIN
             'present the certificate of the scope that you write to', facts);
     END IF;
 
-    PERFORM CASE WHEN NOT epoch_guard.announce_first(mark) THEN epoch_guard.announce(mark) END FROM unnest(
-        ARRAY[-claims.epoch, epoch_guard.mark(int8send(-claims.epoch) || convert_to(scope, 'UTF8'))]) mark;
+    FOREACH mark IN ARRAY
+        ARRAY[-claims.epoch, epoch_guard.mark(int8send(-claims.epoch) || convert_to(scope, 'UTF8'))]
+    LOOP
+        IF NOT epoch_guard.announce_first(mark) THEN
+            PERFORM epoch_guard.announce(mark);
+        END IF;
+    END LOOP;
     IF seen.scope IS NOT NULL THEN
         SELECT * INTO fence FROM epoch_guard.fence f WHERE f.scope = scope FOR UPDATE SKIP LOCKED;
     END IF;
@@ -1164,9 +1187,11 @@ BEGIN
     ELSIF answer IS NOT NULL THEN
         PERFORM epoch_guard.record_proof(scope, claims.epoch, cutoff);
     END IF;
-    PERFORM epoch_guard.leave_witness(), epoch_guard.request_commit_work(), CASE
-        WHEN claims.epoch > coalesce(pg_sequence_last_value('epoch_guard.newest_epoch'), 0)
-        THEN setval('epoch_guard.newest_epoch', claims.epoch) END;
+    PERFORM epoch_guard.leave_witness();
+    PERFORM epoch_guard.request_commit_work();
+    IF claims.epoch > coalesce(pg_sequence_last_value('epoch_guard.newest_epoch'), 0) THEN
+        PERFORM setval('epoch_guard.newest_epoch', claims.epoch);
+    END IF;
 
     IF inserted THEN
         fence.admitted_by := NULL;
@@ -1381,6 +1406,12 @@ AS $function$
     FROM epoch_guard.protected_name JOIN pg_class c ON c.oid::regclass::text = name AND relkind IN ('r', 'p')
     WHERE c.oid NOT IN (SELECT p.name FROM protected p)
     UNION ALL
+    SELECT DISTINCT false, format('the protected table %s was renamed or dropped, so the guard cannot tell '
+            || 'whether an unprotected table has taken its place', name),
+        'protect any such table, and run `epochctl guard install`'
+    FROM epoch_guard.protected_name WHERE target::regclass::text NOT IN (SELECT name FROM epoch_guard.protected_name)
+        AND name NOT IN (SELECT oid::regclass::text FROM pg_class WHERE relkind IN ('r', 'p'))
+    UNION ALL
     SELECT false, format('rows of %s were written without the guard and may lack fences, so grants from '
             || 'before must prove that they are still held',
             string_agg(DISTINCT coalesce(pg_partition_root(target), target::regclass)::text, ', ')),
@@ -1401,9 +1432,24 @@ CREATE OR REPLACE FUNCTION epoch_guard.publish_generation()
 AS $function$
 BEGIN
     IF TG_RELID = 'epoch_guard.config'::regclass THEN
-        PERFORM setval('epoch_guard.generation', NEW.generation), epoch_guard.make_durable();
+        PERFORM setval('epoch_guard.generation', NEW.generation);
+        PERFORM epoch_guard.make_durable();
     END IF;
     RETURN NULL;
+END $function$;
+
+CREATE OR REPLACE FUNCTION epoch_guard.queue_at_commit(is_last boolean)
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    request tid;
+BEGIN
+    IF NOT is_last THEN
+        SET CONSTRAINTS epoch_guard.at_commit DEFERRED;
+    END IF;
+    INSERT INTO epoch_guard.commit_request VALUES (is_last) RETURNING ctid INTO request;
+    DELETE FROM epoch_guard.commit_request WHERE ctid = request;
 END $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.read_certificate(certificate text, config epoch_guard.config, OUT parts epoch_guard.part[], OUT payload jsonb)
@@ -1442,19 +1488,24 @@ AS $function$
 DECLARE
     lock_timeout CONSTANT text := current_setting('lock_timeout');
     until CONSTANT timestamptz := epoch_guard.end_of_wait();
-    scopes CONSTANT text[] := (string_to_array(current_setting(epoch_guard.batch_setting(), true), E'\n'))[2:];
+    lines CONSTANT text[] := string_to_array(current_setting(epoch_guard.batch_setting(), true), E'\n');
+    scopes CONSTANT text[] := lines[2:];
 BEGIN
-    PERFORM set_config(epoch_guard.batch_setting(), '', true);
-    IF scopes IS NULL OR scopes = '{}' OR NOT epoch_guard.is_overriding() THEN
+    DELETE FROM epoch_guard.open_batch WHERE ctid = lines[1]::tid;
+    IF NOT FOUND THEN
         RETURN;
-    ELSIF is_last AND NOT EXISTS (SELECT scope FROM epoch_guard.fence WHERE scope = ANY (scopes) EXCEPT
+    END IF;
+    PERFORM set_config(epoch_guard.batch_setting(), '', true);
+    PERFORM epoch_guard.request_commit_work();
+    IF is_last AND NOT EXISTS (SELECT scope FROM epoch_guard.fence WHERE scope = ANY (scopes) EXCEPT
         SELECT * FROM (SELECT scope FROM epoch_guard.fence WHERE scope = ANY (scopes) FOR UPDATE SKIP LOCKED) free) THEN
         PERFORM epoch_guard.count_override(scopes);
         RETURN;
     END IF;
     LOOP
         BEGIN
-            PERFORM epoch_guard.limit_wait('200 ms', until), epoch_guard.count_override(scopes);
+            PERFORM epoch_guard.limit_wait('200 ms', until);
+            PERFORM epoch_guard.count_override(scopes);
             EXIT;
         EXCEPTION WHEN lock_not_available THEN
             IF EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))) THEN
@@ -1466,8 +1517,8 @@ BEGIN
             END IF;
         END;
     END LOOP;
-    PERFORM set_config('lock_timeout', lock_timeout, true),
-        set_config('epochd.override_batches', (epoch_guard.batches() + 1)::text, true);
+    PERFORM set_config('lock_timeout', lock_timeout, true);
+    PERFORM set_config('epochd.override_batches', (epoch_guard.batches() + 1)::text, true);
 END $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.record_intent(fresh epoch_guard.intent)
@@ -1521,7 +1572,8 @@ BEGIN
         INSERT INTO epoch_guard.patience DEFAULT VALUES;
         PERFORM epoch_guard.store_comb(epoch_guard.negated_base());
         INSERT INTO epoch_guard.birth DEFAULT VALUES;
-        PERFORM epoch_guard.leave_witness(), setval('epoch_guard.checked_start', epoch_guard.start_id());
+        PERFORM epoch_guard.leave_witness();
+        PERFORM setval('epoch_guard.checked_start', epoch_guard.start_id());
         PERFORM epoch_guard.raise_cutoff('epoch_guard.copy_cutoff', epoch_guard.to_ms(clock_timestamp()))
         WHERE EXISTS (SELECT FROM pg_class
             WHERE CASE WHEN relkind = 'r' AND oid >= 16384 AND relnamespace <> 'epoch_guard'::regnamespace
@@ -1559,9 +1611,11 @@ CREATE OR REPLACE FUNCTION epoch_guard.request_commit_work()
 AS $function$
 DECLARE
     counter CONSTANT text := 'epochd.commit_requests_' || 'epoch_guard.fence'::regclass::oid;
+    earlier CONSTANT integer := concat(0, current_setting(counter, true));
 BEGIN
-    IF set_config(counter, (concat(0, current_setting(counter, true))::integer + 1)::text, true)::integer % 16 = 1 THEN
-        PERFORM epoch_guard.defer_to_commit(false);
+    PERFORM set_config(counter, (earlier + 1)::text, true);
+    IF earlier % 16 = 0 THEN
+        PERFORM epoch_guard.queue_at_commit(is_last => false);
     END IF;
 END $function$;
 
@@ -1898,6 +1952,9 @@ SET LOCAL check_function_bodies = DEFAULT;
 CREATE CONSTRAINT TRIGGER at_commit AFTER INSERT ON epoch_guard.commit_request
     INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION epoch_guard.at_commit();
 ALTER TABLE epoch_guard.commit_request ENABLE ALWAYS TRIGGER at_commit;
+CREATE CONSTRAINT TRIGGER close_batch AFTER INSERT ON epoch_guard.open_batch
+    INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION epoch_guard.close_batch();
+ALTER TABLE epoch_guard.open_batch ENABLE ALWAYS TRIGGER close_batch;
 DO $$ BEGIN PERFORM epoch_guard.note_tables(); END $$;
 
 CALL epoch_guard.set_privileges();

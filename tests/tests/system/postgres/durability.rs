@@ -72,6 +72,8 @@ async fn expect_of_every_raise(db: &Database, level: &str, expected: &Durability
     run(&db.admin, &role).await?;
     let app = db.connect("app").await?;
     let set = format!("SET LOCAL synchronous_commit = {level}");
+    let immediate = "SET CONSTRAINTS ALL IMMEDIATE;".repeat(3);
+    let hidden = "DO 'BEGIN EXECUTE ''SET CON'' || ''STRAINTS ALL IMMEDIATE''; END';";
     for function in ["admit", "advance", "admit_at_once", "advance_at_once"] {
         let scripts = [
             "RAISE".to_owned(),
@@ -81,9 +83,11 @@ async fn expect_of_every_raise(db: &Database, level: &str, expected: &Durability
             format!("SAVEPOINT s; RAISE; RELEASE s; {set}"),
             format!("RAISE; SET CONSTRAINTS ALL IMMEDIATE; {set}"),
             format!("SET CONSTRAINTS ALL IMMEDIATE; RAISE; {set}"),
-            format!(
-                "RAISE; DO 'BEGIN EXECUTE ''SET CON'' || ''STRAINTS ALL IMMEDIATE''; END'; {set}"
-            ),
+            format!("RAISE; {immediate} {set}"),
+            format!("RAISE; {hidden} {set}"),
+            format!("RAISE; {} {set}", hidden.repeat(2)),
+            format!("RAISE; {} {set}", hidden.repeat(3)),
+            format!("RAISE; SAVEPOINT s; {immediate} ROLLBACK TO s; {set}"),
         ];
         // The first script creates the scope's fence, and the others raise it.
         let scope = format!("{level}/{function}");

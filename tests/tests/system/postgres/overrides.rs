@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use epoch_tests::postgres::Postgres;
 
-use super::database::{Database, admission, run};
+use super::database::{Database, admission, attempt, run};
 
 const OVERRIDE: &str = "SELECT epoch_guard.override('repair')";
 
@@ -34,11 +34,34 @@ async fn no_setting_keeps_an_override_from_recording_a_scope() -> Result<()> {
         format!("{replica}; UPDATE t_all SET n = 1"),
         "UPDATE t SET n = 1; RESET ALL".to_owned(),
         "RESET ALL; UPDATE t SET n = 1".to_owned(),
+        "UPDATE t_all SET n = 1; SET CONSTRAINTS ALL IMMEDIATE; RESET ALL".to_owned(),
+        "SET CONSTRAINTS ALL IMMEDIATE; UPDATE t_all SET n = 1".to_owned(),
+        "UPDATE t_all SET n = 1; SAVEPOINT s; UPDATE t SET n = 2; RESET ALL; ROLLBACK TO s"
+            .to_owned(),
     ]) {
         run(&db.admin, &format!("BEGIN; {OVERRIDE}; {script}; COMMIT")).await?;
         let expected = format!("300 at {revision}");
         assert_eq!(db.value(REVISIONS).await?, expected, "{script}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn an_override_that_has_lost_a_batch_to_a_reset_cannot_commit() -> Result<()> {
+    let db = database().await?;
+    for after in ["", OVERRIDE, "UPDATE t SET n = 2 WHERE id = 1"] {
+        let script = format!("{OVERRIDE}; UPDATE t_all SET n = 1; RESET ALL; {after}");
+        let repair = db.open("test", &script).await?;
+        assert_eq!(attempt(&repair, "COMMIT").await?, "ZE009", "{after}");
+        assert_eq!(db.value(REVISIONS).await?, "300 at 1");
+        assert_eq!(db.value("SELECT max(n) FROM t").await?, "0");
+    }
+    // The refusal's hint works.
+    run(&db.admin, "SELECT epoch_guard.protect('t', 't/{id}')").await?;
+    let script = format!("{OVERRIDE}; UPDATE t_all SET n = 1; RESET ALL");
+    run(&db.admin, &script).await?;
+    assert_eq!(db.value(REVISIONS).await?, "300 at 2");
     Ok(())
 }
 

@@ -34,6 +34,37 @@ async fn after_a_swap_by_rename_the_status_fails_until_the_owner_decides() -> Re
 
 #[tokio::test]
 #[ignore = "needs tools (postgres): run scripts/test system"]
+async fn the_status_warns_of_a_table_whose_new_name_it_has_not_recorded() -> Result<()> {
+    let (mut shell, postgres) = installed().await?;
+    let warned = async |change: &str| {
+        postgres.sql("db", change).await?;
+        let problems = "SELECT problem FROM epoch_guard.problems() WHERE problem ~ 'renamed'";
+        postgres.sql("db", problems).await
+    };
+    let shadow =
+        "CREATE TABLE shadow (LIKE report); SELECT epoch_guard.protect('shadow', 'r/{id}');";
+    for change in [
+        &format!("{shadow} ALTER TABLE shadow RENAME TO draft"),
+        "ALTER TABLE draft RENAME TO former; CREATE TABLE draft (LIKE report)",
+        "DROP TABLE former",
+    ] {
+        ensure!(warned(change).await?.contains("public.shadow"), "{change}");
+    }
+    let install = format!("guard install --database {}", postgres.url("test", "db"));
+    shell.json(install).await?;
+    // A swap of two protected tables leaves no doubt.
+    for change in [
+        shadow,
+        "ALTER TABLE report RENAME TO former; ALTER TABLE shadow RENAME TO report",
+        "DROP TABLE former",
+    ] {
+        assert_eq!(warned(change).await?, "", "{change}");
+    }
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn an_install_that_changes_nothing_sends_no_ddl() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let audit = "CREATE ROLE gateway LOGIN; CREATE ROLE person LOGIN; CREATE TABLE ddl (tag text);
