@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import collections
 import os
+import random
 import re
 import uuid
 from collections.abc import Iterator
@@ -13,8 +15,10 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
+import psycopg2.sql
 import pytest
 import report_worker
+import sqlalchemy
 from databases import Database, done, entered, insert
 from psycopg.rows import dict_row
 from support import PATIENCE, former_grant, holder_of, in_event_loop, revoke, until
@@ -22,6 +26,7 @@ from test_commits import Gate, gate, losing
 from test_postgres import STEPS, install
 
 import epochd
+from epochd._one_statement import has_several_statements
 
 __all__ = ["gate"]
 Db = psycopg.Connection[Any]
@@ -191,8 +196,9 @@ def test_a_write_that_waits_in_the_pipeline_reads_what_it_waited_for(
         ("SELECT '100%', ':scope' -- a comment", None, [("100%", ":scope")]),
         ("SELECT %(scope)s || '%%'; /* $1 */", {"scope": "own"}, [("own%",)]),
         (psycopg.sql.SQL("SELECT upper({})").format("a"), None, [("A",)]),
-        ("SELECT 1; SELECT 2", None, [(1,)]),
-        ("DO $$ BEGIN END $$", None, []),
+        ("SELECT 'a; b'; -- c; d", None, [("a; b",)]),
+        (psycopg.sql.SQL("SELECT {};").format("a; b"), None, [("a; b",)]),
+        ("DO $$ BEGIN NULL; END $$", None, []),
     ],
 )
 def test_the_statement_is_the_drivers_as_it_is(
@@ -228,6 +234,35 @@ async def test_a_statement_that_fails_or_is_never_sent_leaves_no_intent_and_no_d
         assert not db.connection.autocommit
     assert (result.replayed, g.committed, g.in_doubt) == (False, 1, 0)
     assert caplog.messages == []
+
+
+@in_event_loop
+async def test_a_text_with_several_statements_is_refused_before_any_runs(
+    client: epochd.Client, database: Database, scope: str, report_id: str
+) -> None:
+    text = f"{insert('note', report_id, 'admitted')}; COMMIT; {insert('note', report_id, 'bare')}"
+    forms = [text, text.encode(), sqlalchemy.text(text)]
+    forms += [sql.SQL("{}").format(sql.SQL(text)) for sql in (psycopg.sql, psycopg2.sql)]
+    async with database.connect() as db, client.grant(scope) as g:
+        for form in forms:
+            with pytest.raises(epochd.UsageError, match="one statement"):
+                await done(g.execute(db.connection, form))
+    assert database.bodies("note", report_id) == []
+
+
+def test_statements_are_counted_as_the_server_counts_them(db: Db) -> None:
+    pieces = ["'", "E'", '"', "\\", "$$", "$a$", "$1", "/*", "*/", "--", "\n", "\r", " ", "a", "é"]
+    pieces += [";", ";", "; SELECT ", "; SELECT "]
+    choose, verdicts = random.Random(1), collections.Counter[bool]()
+    for _ in range(20_000):
+        text = "SELECT " + "".join(choose.choices(pieces, k=choose.randint(1, 8)))
+        is_several = has_several_statements(text)
+        # This only parses the text. Most texts are no valid SQL, and then any verdict is right.
+        parsed = db.pgconn.prepare(b"", text.encode())
+        if parsed.status == psycopg.pq.ExecStatus.COMMAND_OK or b"multiple" in parsed.error_message:
+            assert is_several == bool(parsed.error_message), text
+            verdicts[is_several] += 1
+    assert min(verdicts[True], verdicts[False]) > 500
 
 
 @pytest.mark.parametrize("sql", ["ROLLBACK", "ROLLBACK AND CHAIN"])

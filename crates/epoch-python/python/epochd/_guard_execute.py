@@ -25,13 +25,13 @@ from ._guard_postgres import (
     VERSION,
     admit_values,
 )
+from ._one_statement import require_one_statement
 from ._transactions import Admitted
 from ._write import Executed, Write
 
-_SYNTAX_ERROR = "42601"
-
 
 async def execute(guard: Guard, write: Write, statement: Statement) -> Executed:
+    require_one_statement(statement.sql)
     if await _can_pipeline(guard) and (executed := await _pipeline(guard, write, statement)):
         return executed
     async with guard.transaction(write) as admission:
@@ -82,8 +82,7 @@ async def _pipeline(guard: Guard, write: Write, statement: Statement) -> Execute
         if error is None:
             return None
         state = diagnose(error)[0]
-        # A pipeline reports a text with several statements as a syntax error.
-        if state.startswith("ZE") or state in CAUSES or state == _SYNTAX_ERROR:
+        if state.startswith("ZE") or state in CAUSES:
             return None
         raise error from None
     finally:

@@ -17,6 +17,7 @@ import { driverFor } from './drivers/index.js';
 import { isRolledBack, redact, sqlState, translated } from './failures.js';
 import { admissionAtOnce } from './guard.js';
 import { FenceWait, mayNest } from './nesting.js';
+import { requireOneStatement } from './one-statement.js';
 import { callFirst, explainDisconnect, inNewTransaction, requireNotAborted } from './transaction.js';
 import type { Database, Executed, TransactionOptions } from './types.js';
 import { checkTransaction, type Write } from './write.js';
@@ -24,10 +25,10 @@ import { checkTransaction, type Write } from './write.js';
 /** The statements that a batch takes. Others, such as CALL, could end its implicit transaction. */
 const PLAIN = /^\s*(insert|update|delete|merge|with|select)\b/i;
 /**
- * The errors that a transaction may not have: a text with several statements (42601), and a prepared statement that a
- * migration has outdated (0A000), or that a pooler has lost or doubled (26000, 42P05).
+ * The errors that a transaction may not have: a prepared statement that a migration has outdated (0A000), or that a
+ * pooler has lost or doubled (26000, 42P05).
  */
-const BATCH_ERRORS = ['42601', '0A000', '26000', '42P05'];
+const BATCH_ERRORS = ['0A000', '26000', '42P05'];
 
 /**
  * Each grant's latest batch on each pool. A grant's batches take turns, because the admission gives up if the fence
@@ -47,6 +48,7 @@ export async function execute(
   if (!Array.isArray(params)) {
     throw new UsageError(`execute takes its parameters as an array before the options, not ${kindOf(params)}`);
   }
+  requireOneStatement(sql);
   // A step must ask the cluster for a higher attempt before its commit, and a dismissal must roll back.
   const canBatch = !level && !lease.isStep && !lease.dismissal && !mayNest(lease) && PLAIN.test(sql);
   const executed = canBatch ? await inBatch(lease, db, write, statement) : undefined;
@@ -57,8 +59,8 @@ export async function execute(
     const [admission, identity] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
     if (admission.replayed) return { ...admission, rowCount: 0, rows: [] };
     const result = await unlessAborted(lease.dismissal, () => driver.execute(statement));
-    // Only such a text can end the transaction without an error.
-    if (!PLAIN.test(sql) || sql.includes(';')) await requireNotAborted(driver.query, identity);
+    // Only such a statement can end the transaction without an error.
+    if (!PLAIN.test(sql)) await requireNotAborted(driver.query, identity);
     if (lease.abandonment) throw lease.abandonment;
     return { ...admission, ...result };
   });

@@ -1,6 +1,7 @@
 // Tests `grant.execute`: the same results on every driver, and one round trip on pools of pg and postgres.js 4.
 
 import assert from 'node:assert/strict';
+import { createHash } from 'node:crypto';
 import { once } from 'node:events';
 import { type AddressInfo, connect, createServer } from 'node:net';
 import { test, type TestContext } from 'node:test';
@@ -8,6 +9,7 @@ import { inspect } from 'node:util';
 import { type Database, withAttempt } from 'epochd';
 import pg from 'pg';
 import postgres from 'postgres';
+import { hasSeveralStatements } from '../../src/postgres/one-statement.js';
 import { until } from '../support/cluster.js';
 import { DRIVERS, ORMS } from './drivers.js';
 import { admin, client, formerGrant, nodes, opened, replacedGrant, server, subject, waitsForLock } from './stage.js';
@@ -75,6 +77,8 @@ for (const driver of [...DRIVERS, ...ORMS]) {
     const stale = g.execute(db.root, NOTE, [row.id, 'stale'], { expectedRevision: 7 });
     await assert.rejects(stale, { name: 'RevisionMismatch', recorded: true });
     await assert.rejects(old.execute(db.root, NOTE, [row.id, 'late']), { name: 'Superseded', recorded: true });
+    const several = g.execute(db.root, `COMMIT; INSERT INTO note VALUES ('${row.id}', 'bare')`);
+    await assert.rejects(several, { name: 'UsageError', message: /one statement/ });
     await db.begin((tx) => g.admit(tx));
     assert.deepEqual(await row.stored(), ['b']);
 
@@ -84,6 +88,25 @@ for (const driver of [...DRIVERS, ...ORMS]) {
     assert.doesNotMatch(kept, /'eyJ/);
   });
 }
+
+test('statements are counted as the server counts them', async (t) => {
+  const pieces = ["'", "E'", '"', '\\', '$$', '$a$', '/*', '*/', '--', '\n', '\r', ' ', 'a', 'é'];
+  pieces.push(';', ';', '; SELECT ', '; SELECT ');
+  const [db, verdicts] = [new pg.Client(server.url()), { one: 0, several: 0 }];
+  await db.connect();
+  t.after(() => db.end());
+  for (let seed = 0; seed < 10_000; seed++) {
+    const bytes = createHash('sha256').update(String(seed)).digest();
+    const text = `SELECT ${[...bytes.subarray(0, 1 + (seed % 8))].map((byte) => pieces[byte % pieces.length]).join('')}`;
+    const verdict = hasSeveralStatements(text) ? 'several' : 'one';
+    // A name makes pg prepare the text. Most texts are no valid SQL, and then any verdict is right.
+    const answer = await db.query({ text, name: String(seed) }).then(() => '', String);
+    if (answer && !answer.includes('multiple commands')) continue;
+    assert.equal(verdict, answer ? 'several' : 'one', text);
+    verdicts[verdict] += 1;
+  }
+  assert.ok(Math.min(verdicts.one, verdicts.several) > 200, inspect(verdicts));
+});
 
 for (const driver of ['pg', 'pg with its option pipeline', 'postgres']) {
   test(`${driver}: a grant's first and later writes take one round trip each, even at once`, async (t) => {
@@ -107,13 +130,11 @@ for (const driver of ['pg', 'pg with its option pipeline', 'postgres']) {
 for (const driver of ['pg', 'postgres']) {
   const pool = async (t: TestContext, url?: string) => used((await opened(t, driver, url)).root);
 
-  test(`${driver}: a text that rolls back is no write, and a new column fails none`, async (t) => {
+  test(`${driver}: a rollback is no write, and a new column fails none`, async (t) => {
     const [db, row] = [await pool(t), subject()];
     await using g = await client.grant(row.scope);
-    const undone = g.execute(db, `INSERT INTO note VALUES ('${row.id}', 'a'); ROLLBACK`);
-    await assert.rejects(undone, { name: 'UsageError' });
-    assert.deepEqual(await row.stored(), []);
-    assert.equal((await g.execute(db, 'SELECT 1; SELECT 2')).rowCount, 1);
+    await assert.rejects(g.execute(db, 'ROLLBACK', [], { intent: 'one' }), { name: 'UsageError' });
+    assert.equal((await g.execute(db, "SELECT 'a; b'; -- c; d", [], { intent: 'one' })).replayed, false);
 
     await admin(`CREATE TABLE wide_${driver} AS SELECT 1 AS a; GRANT SELECT ON wide_${driver} TO app`);
     const read = async () => (await g.execute(db, `SELECT * FROM wide_${driver}`)).rows;
@@ -160,8 +181,8 @@ for (const driver of ['pg', 'postgres']) {
       ['DO $$ BEGIN END $$', [], []],
     ];
     for (const [sql, params, rows] of cases) assert.deepEqual((await g.execute(root, sql, params)).rows, rows);
-    await g.execute(root, `${row.insert('b')}; ${row.insert('c')}`);
-    assert.deepEqual(await row.stored(), ['a', 'b', 'c']);
+    await g.execute(root, row.insert('b; c'));
+    assert.deepEqual(await row.stored(), ['a', 'b; c']);
     const level = "SELECT current_setting('transaction_isolation') AS level";
     const { rows } = await g.execute(root, level, [], { isolationLevel: 'serializable' });
     assert.deepEqual(rows, [{ level: 'serializable' }]);

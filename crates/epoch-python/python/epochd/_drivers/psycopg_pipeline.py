@@ -50,8 +50,7 @@ class Pipeline:
             await self._driver.shielded(self._restore(autocommit=not was_manual))
             _raise_hidden_interrupt(error, handled)
             is_answer = isinstance(error, psycopg.Error) and error.sqlstate
-            has_not_run = self._admission.pgresult is None or _is_syntax_error(error)
-            if is_answer and has_not_run and not is_disconnect(error):
+            if is_answer and self._admission.pgresult is None and not is_disconnect(error):
                 raise NotAdmitted from error
             raise
         return await done(self._admission.fetchone()), await result_of(self._driver, self._write)
@@ -138,7 +137,3 @@ def _raise_hidden_interrupt(error: BaseException, handled: BaseException | None)
         hidden = hidden.__context__
     if hidden is not handled and isinstance(hidden, (KeyboardInterrupt, SystemExit)):
         raise hidden from None
-
-
-def _is_syntax_error(error: BaseException) -> bool:
-    return isinstance(error, psycopg.errors.SyntaxError)

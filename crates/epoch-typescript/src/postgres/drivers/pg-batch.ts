@@ -54,9 +54,7 @@ export async function sendBatch(client: Client, batch: Batch): Promise<BatchEnd 
   });
 }
 
-/** Takes the last result, because pg returns an array for a text with several statements. */
-export function resultOf(results: PgResult | PgResult[]): Result {
-  const { rowCount, rows = [] } = [results].flat().at(-1) ?? {};
+export function resultOf({ rowCount, rows }: PgResult): Result {
   return { rowCount: rowCount ?? rows.length, rows };
 }
 

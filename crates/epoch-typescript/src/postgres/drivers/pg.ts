@@ -34,7 +34,7 @@ export function pgClient(client: PgClient): Driver {
   return {
     isPool: false,
     query,
-    execute: async ({ sql, params }) => resultOf((await client.query(sql, params)) as PgResult | PgResult[]),
+    execute: async ({ sql, params }) => resultOf((await client.query(sql, params)) as PgResult),
     connection: () => ({ identity: client, observe: (observer) => observe(client, observer) }),
     transaction: (work) => whileIdle(client, query, () => plainTransaction(query, () => work(client))),
     lend: (loan, block) => loan.during(() => block(handleOf(client, loan))),

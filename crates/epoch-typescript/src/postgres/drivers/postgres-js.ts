@@ -111,10 +111,7 @@ async function sendBatch(sql: Reserved4, batch: Batch): Promise<BatchEnd | undef
   }
 }
 
-function resultOf(results: Rows): Result {
-  // A text with several statements may give an array of results.
-  const last = results.at(-1);
-  const rows = Array.isArray(last) && 'command' in last ? (last as Rows) : results;
+function resultOf(rows: Rows): Result {
   return { rowCount: rows.count ?? rows.length, rows: [...rows] };
 }
 
