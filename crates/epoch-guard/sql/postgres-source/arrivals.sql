@@ -6,7 +6,7 @@
 -- may come from a database that has seen later holders, and without the cutoff an earlier holder could
 -- overwrite them here. Other scopes are not affected.
 --
--- In the stored names note_tables, note_protect and note_unprotect, "note" means "record".
+-- In the stored names that begin with note_, "note" means "record".
 
 -- The insert triggers that the guard has examined. `cutoff` applies to the scopes that begin with
 -- `prefix`, and is 0 if no rows have arrived. The table has no key, so that a stalled transaction's
@@ -35,12 +35,6 @@ CREATE SEQUENCE epoch_guard.arrival_cutoff MINVALUE 0;
 
 CREATE SEQUENCE epoch_guard.examined_triggers MINVALUE -9223372036854775808;
 
--- The names under which tables were protected. Triggers follow a renamed table, so the status needs
--- these names to notice that another table has taken its place. `target` is the table that had the name
--- when the guard last looked, or NULL. Like `seen_trigger`, this table has no key.
-CREATE TABLE epoch_guard.protected_name (name text COLLATE "C" NOT NULL, target oid);
-ALTER TABLE epoch_guard.protected_name REPLICA IDENTITY FULL;
-
 -- Examines new triggers, for protect() and `epochctl guard install`. If rows have arrived without their
 -- fences, it raises `config.generation`. That invalidates all cached certificates, which would
 -- otherwise pass without being checked against the new cutoff.
@@ -54,11 +48,6 @@ BEGIN
         SELECT ctid FROM epoch_guard.seen_trigger s WHERE NOT EXISTS (
             SELECT FROM pg_trigger t WHERE t.oid = s.trigger AND t.xmin = s.written_by)
         FOR UPDATE SKIP LOCKED));
-    UPDATE epoch_guard.protected_name SET target = NULL WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM epoch_guard.protected_name WHERE target::regclass::text <> name FOR UPDATE SKIP LOCKED));
-    INSERT INTO epoch_guard.protected_name
-    SELECT target::regclass::text, target FROM epoch_guard.insert_triggers JOIN pg_class c ON c.oid = target
-    WHERE NOT relispartition AND relpersistence <> 't' EXCEPT TABLE epoch_guard.protected_name;
 END $$;
 
 -- Records the unseen triggers, and returns whether rows have arrived. `renewed` lists the tables whose
@@ -128,6 +117,24 @@ BEGIN
     RETURN NEW;
 END $$;
 
+-- The names under which tables were protected. Triggers follow a renamed table, so the status needs
+-- these names to notice that another table has taken its place. `target` is the table that had the name
+-- when the guard last looked, or NULL. Like `seen_trigger`, this table has no key.
+CREATE TABLE epoch_guard.protected_name (name text COLLATE "C" NOT NULL, target oid);
+ALTER TABLE epoch_guard.protected_name REPLICA IDENTITY FULL;
+
+-- Records the protected tables' current names, and keeps their former ones. This ends the status's warning
+-- of a rename, so only `epochctl guard install` calls it, and no writer.
+CREATE FUNCTION epoch_guard.note_names() RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    WITH former AS (
+        DELETE FROM epoch_guard.protected_name WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM epoch_guard.protected_name WHERE target::regclass::text <> name FOR UPDATE SKIP LOCKED))
+        RETURNING name)
+    INSERT INTO epoch_guard.protected_name SELECT name, NULL FROM former
+    UNION SELECT target::regclass::text, target FROM epoch_guard.insert_triggers JOIN pg_class c ON c.oid = target
+    WHERE NOT relispartition AND relpersistence <> 't' EXCEPT TABLE epoch_guard.protected_name
+$$;
+
 -- The tables that were unprotected before the guard's first write. Rows that were loaded into them
 -- meanwhile may come from another database.
 CREATE TABLE epoch_guard.opened (target oid PRIMARY KEY);
@@ -144,15 +151,18 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         WHERE pg_has_role(session_user, relowner, 'MEMBER'));
 $$;
 
--- Gives the whole database a cutoff if a subscription feeds the table, or if the table is in `opened`
--- and has rows before the guard's first write. protect() calls it.
+-- Records the table's name. Gives the whole database a cutoff if a subscription feeds the table, or if
+-- the table is in `opened` and has rows before the guard's first write. protect() calls it.
 CREATE FUNCTION epoch_guard.note_protect(target regclass) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT epoch_guard.expect_cutoff() FROM pg_class c
-    WHERE c.oid = $1 AND relpersistence <> 't'
-        AND EXISTS (SELECT FROM pg_trigger t
-            WHERE tgrelid = $1 AND tgfoid = 'epoch_guard.refuse_change'::regproc AND age(t.xmin) <= 0)
-        AND (EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = $1)
-            OR $1 IN (TABLE epoch_guard.opened) AND pg_relation_size($1) > 0
-                AND NOT EXISTS (SELECT FROM epoch_guard.fence))
+    WITH protected AS (
+        SELECT oid, relispartition FROM pg_class WHERE oid = $1 AND relpersistence <> 't' AND EXISTS (SELECT
+            FROM pg_trigger t WHERE tgrelid = $1 AND tgfoid = 'epoch_guard.refuse_change'::regproc AND age(t.xmin) <= 0)
+    ), named AS (
+        INSERT INTO epoch_guard.protected_name SELECT $1::text, oid FROM protected WHERE NOT relispartition
+        EXCEPT TABLE epoch_guard.protected_name
+    )
+    SELECT epoch_guard.expect_cutoff() FROM protected
+    WHERE EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = $1)
+        OR $1 IN (TABLE epoch_guard.opened) AND pg_relation_size($1) > 0 AND NOT EXISTS (SELECT FROM epoch_guard.fence)
 $$;

@@ -1,7 +1,7 @@
 -- The guard's work at a transaction's commit: it makes the commit durable, and sweeps a batch (sweep.sql).
 --
--- Invariant: the commit of a raised fence is durable, whatever the transaction sets before or after it
--- passes the fence. Otherwise a crash could lose an acknowledged barrier, and admit the old holder.
+-- Invariant: the commit of a raised fence is durable, whatever the transaction sets before its COMMIT.
+-- Otherwise a crash could lose an acknowledged barrier, and admit the old holder.
 
 -- Makes this transaction's commit wait for the disk. If no failover may lose a commit, it also waits
 -- for the synchronous standbys' disks.
@@ -55,7 +55,7 @@ BEGIN
     ELSIF pg_trigger_depth() > 1 THEN
         PERFORM epoch_guard.queue_at_commit(is_last => false);
         RETURN NULL;
-    ELSIF NOT NEW.is_last THEN
+    ELSIF NOT NEW.is_last AND current_setting('transaction_read_only') = 'off' THEN
         PERFORM epoch_guard.queue_at_commit(is_last => true);
         RETURN NULL;
     END IF;

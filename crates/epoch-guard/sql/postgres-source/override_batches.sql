@@ -52,6 +52,9 @@ DECLARE
     lines CONSTANT text[] := string_to_array(current_setting(epoch_guard.batch_setting(), true), E'\n');
     scopes CONSTANT text[] := lines[2:];
 BEGIN
+    IF coalesce(lines, '{}') = '{}' THEN
+        RETURN;
+    END IF;
     -- Only an override has a row here, so no other transaction can forge a batch.
     DELETE FROM epoch_guard.open_batch WHERE ctid = lines[1]::tid;
     IF NOT FOUND THEN

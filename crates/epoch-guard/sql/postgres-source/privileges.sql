@@ -115,8 +115,10 @@ END $$;
 
 -- Refuses changes to the guard's tables by any role but their owner, even by a member of
 -- pg_write_all_data. The owner is recognised by the privilege TRUNCATE WITH GRANT OPTION, which no
--- other role has.
-CREATE FUNCTION epoch_guard.require_owner() RETURNS trigger LANGUAGE plpgsql AS $$
+-- other role has. Without a fixed search_path, each change of the callers' path would plan this anew, and
+-- keep that memory until the commit.
+CREATE FUNCTION epoch_guard.require_owner() RETURNS trigger
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF NOT pg_catalog.has_table_privilege(TG_RELID, 'TRUNCATE WITH GRANT OPTION') THEN
         RAISE insufficient_privilege

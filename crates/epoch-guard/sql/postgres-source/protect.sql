@@ -194,7 +194,7 @@ BEGIN
                 ELSE format('this transaction has not admitted the row''s scope %s',
                     epoch_guard.shown(scope)) END,
             'acquire exactly this scope, and admit it first in the same transaction; '
-                || 'after a replay, skip the write',
+                || 'after a replay, skip the write; in a migration, call override() first in the same transaction',
             jsonb_build_object('operation', 'write', 'scope', left(scope, 512)));
     END IF;
 END $$;

@@ -237,7 +237,7 @@ BEGIN
     ELSIF pg_trigger_depth() > 1 THEN
         PERFORM epoch_guard.queue_at_commit(is_last => false);
         RETURN NULL;
-    ELSIF NOT NEW.is_last THEN
+    ELSIF NOT NEW.is_last AND current_setting('transaction_read_only') = 'off' THEN
         PERFORM epoch_guard.queue_at_commit(is_last => true);
         RETURN NULL;
     END IF;
@@ -969,41 +969,37 @@ BEGIN
     RETURN NEW;
 END $function$;
 
+CREATE OR REPLACE FUNCTION epoch_guard.note_names()
+ RETURNS void
+ LANGUAGE sql
+ SET search_path TO 'pg_catalog', 'pg_temp'
+AS $function$
+    WITH former AS (
+        DELETE FROM epoch_guard.protected_name WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM epoch_guard.protected_name WHERE target::regclass::text <> name FOR UPDATE SKIP LOCKED))
+        RETURNING name)
+    INSERT INTO epoch_guard.protected_name SELECT name, NULL FROM former
+    UNION SELECT target::regclass::text, target FROM epoch_guard.insert_triggers JOIN pg_class c ON c.oid = target
+    WHERE NOT relispartition AND relpersistence <> 't' EXCEPT TABLE epoch_guard.protected_name
+$function$;
+
 CREATE OR REPLACE FUNCTION epoch_guard.note_protect(target regclass)
  RETURNS void
  LANGUAGE sql
  SECURITY DEFINER
  SET search_path TO 'pg_catalog', 'pg_temp'
 AS $function$
-    SELECT epoch_guard.expect_cutoff() FROM pg_class c
-    WHERE c.oid = $1 AND relpersistence <> 't'
-        AND EXISTS (SELECT FROM pg_trigger t
-            WHERE tgrelid = $1 AND tgfoid = 'epoch_guard.refuse_change'::regproc AND age(t.xmin) <= 0)
-        AND (EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = $1)
-            OR $1 IN (TABLE epoch_guard.opened) AND pg_relation_size($1) > 0
-                AND NOT EXISTS (SELECT FROM epoch_guard.fence))
+    WITH protected AS (
+        SELECT oid, relispartition FROM pg_class WHERE oid = $1 AND relpersistence <> 't' AND EXISTS (SELECT
+            FROM pg_trigger t WHERE tgrelid = $1 AND tgfoid = 'epoch_guard.refuse_change'::regproc AND age(t.xmin) <= 0)
+    ), named AS (
+        INSERT INTO epoch_guard.protected_name SELECT $1::text, oid FROM protected WHERE NOT relispartition
+        EXCEPT TABLE epoch_guard.protected_name
+    )
+    SELECT epoch_guard.expect_cutoff() FROM protected
+    WHERE EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = $1)
+        OR $1 IN (TABLE epoch_guard.opened) AND pg_relation_size($1) > 0 AND NOT EXISTS (SELECT FROM epoch_guard.fence)
 $function$;
-
-CREATE OR REPLACE FUNCTION epoch_guard.note_tables(renewed oid[] DEFAULT '{}'::oid[])
- RETURNS void
- LANGUAGE plpgsql
- SECURITY DEFINER
- SET search_path TO 'pg_catalog', 'pg_temp'
-AS $function$
-BEGIN
-    IF epoch_guard.examine_triggers(renewed) THEN
-        UPDATE epoch_guard.config SET generation = generation + 1 WHERE single;
-    END IF;
-    DELETE FROM epoch_guard.seen_trigger WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM epoch_guard.seen_trigger s WHERE NOT EXISTS (
-            SELECT FROM pg_trigger t WHERE t.oid = s.trigger AND t.xmin = s.written_by)
-        FOR UPDATE SKIP LOCKED));
-    UPDATE epoch_guard.protected_name SET target = NULL WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM epoch_guard.protected_name WHERE target::regclass::text <> name FOR UPDATE SKIP LOCKED));
-    INSERT INTO epoch_guard.protected_name
-    SELECT target::regclass::text, target FROM epoch_guard.insert_triggers JOIN pg_class c ON c.oid = target
-    WHERE NOT relispartition AND relpersistence <> 't' EXCEPT TABLE epoch_guard.protected_name;
-END $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.note_unprotect(target regclass)
  RETURNS void
@@ -1491,6 +1487,9 @@ DECLARE
     lines CONSTANT text[] := string_to_array(current_setting(epoch_guard.batch_setting(), true), E'\n');
     scopes CONSTANT text[] := lines[2:];
 BEGIN
+    IF coalesce(lines, '{}') = '{}' THEN
+        RETURN;
+    END IF;
     DELETE FROM epoch_guard.open_batch WHERE ctid = lines[1]::tid;
     IF NOT FOUND THEN
         RETURN;
@@ -1649,6 +1648,36 @@ BEGIN
         END IF;
     END IF;
     RETURN false;
+END $function$;
+
+CREATE OR REPLACE FUNCTION epoch_guard.require_exemption(scope text)
+ RETURNS void
+ LANGUAGE plpgsql
+ SET search_path TO 'pg_catalog', 'pg_temp'
+AS $function$
+BEGIN
+    IF NOT epoch_guard.is_exempt(scope) THEN
+        PERFORM epoch_guard.refuse('PERMISSION_DENIED', 'not_admitted',
+            CASE WHEN scope IS NULL THEN 'the row has no scope, because a column of it is NULL'
+                ELSE format('this transaction has not admitted the row''s scope %s',
+                    epoch_guard.shown(scope)) END,
+            'acquire exactly this scope, and admit it first in the same transaction; '
+                || 'after a replay, skip the write; in a migration, call override() first in the same transaction',
+            jsonb_build_object('operation', 'write', 'scope', left(scope, 512)));
+    END IF;
+END $function$;
+
+CREATE OR REPLACE FUNCTION epoch_guard.require_owner()
+ RETURNS trigger
+ LANGUAGE plpgsql
+ SET search_path TO 'pg_catalog', 'pg_temp'
+AS $function$
+BEGIN
+    IF NOT pg_catalog.has_table_privilege(TG_RELID, 'TRUNCATE WITH GRANT OPTION') THEN
+        RAISE insufficient_privilege
+            USING MESSAGE = 'only the guard''s own functions change its tables';
+    END IF;
+    RETURN NEW;
 END $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.require_standing(standing text, claims epoch_guard.claims, cutoff bigint, facts jsonb)
@@ -1955,7 +1984,7 @@ ALTER TABLE epoch_guard.commit_request ENABLE ALWAYS TRIGGER at_commit;
 CREATE CONSTRAINT TRIGGER close_batch AFTER INSERT ON epoch_guard.open_batch
     INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION epoch_guard.close_batch();
 ALTER TABLE epoch_guard.open_batch ENABLE ALWAYS TRIGGER close_batch;
-DO $$ BEGIN PERFORM epoch_guard.note_tables(); END $$;
+DO $$ BEGIN PERFORM epoch_guard.note_tables(); PERFORM epoch_guard.note_names(); END $$;
 
 CALL epoch_guard.set_privileges();
 COMMIT;

@@ -84,6 +84,7 @@ async fn expect_of_every_raise(db: &Database, level: &str, expected: &Durability
             format!("RAISE; SET CONSTRAINTS ALL IMMEDIATE; {set}"),
             format!("SET CONSTRAINTS ALL IMMEDIATE; RAISE; {set}"),
             format!("RAISE; {immediate} {set}"),
+            format!("RAISE; SET TRANSACTION READ ONLY; {set}"),
             format!("RAISE; {hidden} {set}"),
             format!("RAISE; {} {set}", hidden.repeat(2)),
             format!("RAISE; {} {set}", hidden.repeat(3)),

@@ -34,6 +34,7 @@ async fn no_setting_keeps_an_override_from_recording_a_scope() -> Result<()> {
         format!("{replica}; UPDATE t_all SET n = 1"),
         "UPDATE t SET n = 1; RESET ALL".to_owned(),
         "RESET ALL; UPDATE t SET n = 1".to_owned(),
+        "UPDATE t SET n = 1; SET TRANSACTION READ ONLY".to_owned(),
         "UPDATE t_all SET n = 1; SET CONSTRAINTS ALL IMMEDIATE; RESET ALL".to_owned(),
         "SET CONSTRAINTS ALL IMMEDIATE; UPDATE t_all SET n = 1".to_owned(),
         "UPDATE t_all SET n = 1; SAVEPOINT s; UPDATE t SET n = 2; RESET ALL; ROLLBACK TO s"
@@ -94,5 +95,23 @@ async fn an_override_of_many_small_statements_takes_few_subtransactions() -> Res
     let ids = next_id().await? - first_id;
     ensure!(ids < 64, "{ids} transaction ids");
     assert_eq!(db.value(REVISIONS).await?, "300 at 2");
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn an_override_of_many_small_statements_takes_little_memory() -> Result<()> {
+    let db = database().await?;
+    let private_kb = async || {
+        let size = r"substring(pg_read_file('/proc/self/status') FROM 'RssAnon:\s*(\d+)')";
+        anyhow::Ok(db.value(size).await?.parse::<i64>()?)
+    };
+    let inserts = "DO 'BEGIN FOR i IN 1..5000 LOOP INSERT INTO t VALUES (i, 0); END LOOP; END'";
+    run(&db.admin, &format!("BEGIN; {OVERRIDE}; {inserts}")).await?;
+    let before = private_kb().await?;
+    run(&db.admin, inserts).await?;
+    let growth = private_kb().await? - before;
+    ensure!(growth < 5000, "{growth} kB for 5,000 statements");
     Ok(())
 }

@@ -47,6 +47,8 @@ async fn the_status_warns_of_a_table_whose_new_name_it_has_not_recorded() -> Res
         &format!("{shadow} ALTER TABLE shadow RENAME TO draft"),
         "ALTER TABLE draft RENAME TO former; CREATE TABLE draft (LIKE report)",
         "DROP TABLE former",
+        // A writer's first row in a partition calls this.
+        "SELECT epoch_guard.note_tables()",
     ] {
         ensure!(warned(change).await?.contains("public.shadow"), "{change}");
     }

@@ -116,8 +116,8 @@ async fn install(cli: &Globals, connection: &mut GuardConnection, args: &Install
         connection.call(sql, &[&pin, &replace]).await?;
     }
     import(connection, &chain).await?;
-    let restored_tables = "SELECT epoch_guard.note_tables()";
-    connection.call(restored_tables, &[]).await?;
+    let changed_tables = "SELECT epoch_guard.note_tables(), epoch_guard.note_names()";
+    connection.call(changed_tables, &[]).await?;
     for (names, sql) in [
         (&args.writer, "SELECT epoch_guard.allow($1::regrole)"),
         (
