@@ -5,8 +5,8 @@ from __future__ import annotations
 import gc
 import re
 import weakref
-from collections.abc import Mapping
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 from asyncpg import Connection
@@ -66,8 +66,13 @@ class Asyncpg(Driver):
     async def runs_without_begin(self) -> bool:
         return True
 
-    def transaction(self) -> AbstractAsyncContextManager[object]:
-        return self.entered(self._connection.transaction())
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        async with AsyncExitStack() as stack:
+            # After a cancelled BEGIN, asyncpg would stay in the transaction, and never commit the
+            # caller's later writes. So the BEGIN runs to its end, and the stack rolls it back.
+            await self.shielded(stack.enter_async_context(self._connection.transaction()))
+            yield
 
     async def savepoints(self) -> list[str]:
         # After a refusal, the savepoints of nested transaction blocks must be recreated. Otherwise
