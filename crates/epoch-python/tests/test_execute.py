@@ -10,7 +10,7 @@ import re
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -19,14 +19,14 @@ import psycopg2.sql
 import pytest
 import report_worker
 import sqlalchemy
-from databases import Database, done, entered, insert
+from databases import POSTGRES, Database, done, entered, insert
 from psycopg.rows import dict_row
 from support import PATIENCE, former_grant, holder_of, in_event_loop, revoke, until
 from test_commits import Gate, gate, losing
 from test_postgres import STEPS, install
 
 import epochd
-from epochd._one_statement import has_several_statements
+from epochd._one_statement import statement_starts
 
 __all__ = ["gate"]
 Db = psycopg.Connection[Any]
@@ -237,26 +237,30 @@ async def test_a_statement_that_fails_or_is_never_sent_leaves_no_intent_and_no_d
 
 
 @in_event_loop
-async def test_a_text_with_several_statements_is_refused_before_any_runs(
+async def test_a_text_that_is_not_one_statement_is_refused_before_it_runs(
     client: epochd.Client, database: Database, scope: str, report_id: str
 ) -> None:
     text = f"{insert('note', report_id, 'admitted')}; COMMIT; {insert('note', report_id, 'bare')}"
-    forms = [text, text.encode(), sqlalchemy.text(text)]
+    forms = [text, text.encode(), "", "-- later\n;", "COMMIT", "/* undo */ rollback and chain;"]
+    forms += [f"SELECT E'a' -- goes on\n'\\''; {text}"]
     forms += [sql.SQL("{}").format(sql.SQL(text)) for sql in (psycopg.sql, psycopg2.sql)]
+    if database.driver.startswith("sqlalchemy"):
+        forms += [sqlalchemy.text(text), sqlalchemy.text(text).columns(), sqlalchemy.DDL(text)]
     async with database.connect() as db, client.grant(scope) as g:
         for form in forms:
             with pytest.raises(epochd.UsageError, match="one statement"):
-                await done(g.execute(db.connection, form))
-    assert database.bodies("note", report_id) == []
+                await done(g.execute(db.connection, form, intent="one"))
+        await done(g.execute(db.connection, insert("note", report_id, "a; b") + ";", intent="one"))
+    assert database.bodies("note", report_id) == ["a; b"]
 
 
 def test_statements_are_counted_as_the_server_counts_them(db: Db) -> None:
     pieces = ["'", "E'", '"', "\\", "$$", "$a$", "$1", "/*", "*/", "--", "\n", "\r", " ", "a", "é"]
-    pieces += [";", ";", "; SELECT ", "; SELECT "]
+    pieces += ["'\n'", ";", ";", "; SELECT ", "; SELECT "]
     choose, verdicts = random.Random(1), collections.Counter[bool]()
     for _ in range(20_000):
         text = "SELECT " + "".join(choose.choices(pieces, k=choose.randint(1, 8)))
-        is_several = has_several_statements(text)
+        is_several = len(list(statement_starts(text))) > 1
         # This only parses the text. Most texts are no valid SQL, and then any verdict is right.
         parsed = db.pgconn.prepare(b"", text.encode())
         if parsed.status == psycopg.pq.ExecStatus.COMMAND_OK or b"multiple" in parsed.error_message:
@@ -265,15 +269,26 @@ def test_statements_are_counted_as_the_server_counts_them(db: Db) -> None:
     assert min(verdicts[True], verdicts[False]) > 500
 
 
-@pytest.mark.parametrize("sql", ["ROLLBACK", "ROLLBACK AND CHAIN"])
-def test_a_statement_that_rolls_back_is_no_write(
-    client: epochd.Client, db: Db, scope: str, sql: str
+@pytest.mark.parametrize(
+    "database", [name for name in POSTGRES if "async" in name], indirect=True
+)
+@in_event_loop
+async def test_a_call_that_is_cancelled_at_any_await_leaves_no_transaction_open(
+    client: epochd.Client, database: Database, scope: str, report_id: str
 ) -> None:
-    with client.grant(scope, barriers=[db]) as g:
-        with pytest.raises(epochd.UsageError):
-            g.execute(db, sql, intent="one")
-        assert not g.execute(db, "SELECT", intent="one").replayed
-    assert (g.committed, db.autocommit) == (1, False)
+    for turns in (1, 2, 3, 4, 6, 9, 15, 30, 60, 120):
+        async with database.connect() as db, client.grant(scope) as g:
+            await settle(g, db.connection)
+            call = asyncio.ensure_future(g.execute(db.connection, "SELECT 1"))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            call.cancel()
+            with suppress(asyncio.CancelledError):
+                await call
+            # In a transaction that was left open, this block would be a savepoint.
+            async with entered(db.begin()):
+                await done(db.execute(insert("note", report_id, str(turns))))
+            assert str(turns) in database.bodies("note", report_id)
 
 
 def test_a_connection_is_restored_or_closed_after_a_statement_that_no_pipeline_takes(

@@ -31,7 +31,7 @@ from ._write import Executed, Write
 
 
 async def execute(guard: Guard, write: Write, statement: Statement) -> Executed:
-    require_one_statement(statement.sql)
+    require_one_statement(guard.driver.text_of(statement.sql))
     if await _can_pipeline(guard) and (executed := await _pipeline(guard, write, statement)):
         return executed
     async with guard.transaction(write) as admission:

@@ -18,7 +18,7 @@ import { isRolledBack, redact, sqlState, translated } from './failures.js';
 import { admissionAtOnce } from './guard.js';
 import { FenceWait, mayNest } from './nesting.js';
 import { requireOneStatement } from './one-statement.js';
-import { callFirst, explainDisconnect, inNewTransaction, requireNotAborted } from './transaction.js';
+import { callFirst, explainDisconnect, inNewTransaction } from './transaction.js';
 import type { Database, Executed, TransactionOptions } from './types.js';
 import { checkTransaction, type Write } from './write.js';
 
@@ -56,11 +56,9 @@ export async function execute(
   const wait = new FenceWait(lease, db);
   return inNewTransaction(lease, db, wait, async (driver) => {
     if (level) await driver.query(`SET TRANSACTION ISOLATION LEVEL ${level}`);
-    const [admission, identity] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
+    const [admission] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
     if (admission.replayed) return { ...admission, rowCount: 0, rows: [] };
     const result = await unlessAborted(lease.dismissal, () => driver.execute(statement));
-    // Only such a statement can end the transaction without an error.
-    if (!PLAIN.test(sql)) await requireNotAborted(driver.query, identity);
     if (lease.abandonment) throw lease.abandonment;
     return { ...admission, ...result };
   });

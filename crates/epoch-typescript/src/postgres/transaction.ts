@@ -117,7 +117,7 @@ export async function callFirst<T>(
 }
 
 /** Throws if the transaction was aborted. After a failed statement or a ROLLBACK, COMMIT silently stores nothing. */
-export async function requireNotAborted(query: Query, { transactionId }: TransactionIdentity): Promise<void> {
+async function requireNotAborted(query: Query, { transactionId }: TransactionIdentity): Promise<void> {
   const status = await query(`SELECT pg_catalog.txid_status(${transactionId})`).catch((error: unknown) => {
     if (sqlState(error) !== IN_FAILED_TRANSACTION) throw error;
     throw new UsageError(

@@ -9,7 +9,7 @@ import { inspect } from 'node:util';
 import { type Database, withAttempt } from 'epochd';
 import pg from 'pg';
 import postgres from 'postgres';
-import { hasSeveralStatements } from '../../src/postgres/one-statement.js';
+import { statementStarts } from '../../src/postgres/one-statement.js';
 import { until } from '../support/cluster.js';
 import { DRIVERS, ORMS } from './drivers.js';
 import { admin, client, formerGrant, nodes, opened, replacedGrant, server, subject, waitsForLock } from './stage.js';
@@ -77,8 +77,9 @@ for (const driver of [...DRIVERS, ...ORMS]) {
     const stale = g.execute(db.root, NOTE, [row.id, 'stale'], { expectedRevision: 7 });
     await assert.rejects(stale, { name: 'RevisionMismatch', recorded: true });
     await assert.rejects(old.execute(db.root, NOTE, [row.id, 'late']), { name: 'Superseded', recorded: true });
-    const several = g.execute(db.root, `COMMIT; INSERT INTO note VALUES ('${row.id}', 'bare')`);
-    await assert.rejects(several, { name: 'UsageError', message: /one statement/ });
+    for (const text of [`SELECT; COMMIT; INSERT INTO note VALUES ('${row.id}', 'bare')`, '-- later\n;', 'rollback']) {
+      await assert.rejects(g.execute(db.root, text), { name: 'UsageError', message: /one statement/ });
+    }
     await db.begin((tx) => g.admit(tx));
     assert.deepEqual(await row.stored(), ['b']);
 
@@ -91,14 +92,14 @@ for (const driver of [...DRIVERS, ...ORMS]) {
 
 test('statements are counted as the server counts them', async (t) => {
   const pieces = ["'", "E'", '"', '\\', '$$', '$a$', '/*', '*/', '--', '\n', '\r', ' ', 'a', 'é'];
-  pieces.push(';', ';', '; SELECT ', '; SELECT ');
+  pieces.push("'\n'", ';', ';', '; SELECT ', '; SELECT ');
   const [db, verdicts] = [new pg.Client(server.url()), { one: 0, several: 0 }];
   await db.connect();
   t.after(() => db.end());
   for (let seed = 0; seed < 10_000; seed++) {
     const bytes = createHash('sha256').update(String(seed)).digest();
     const text = `SELECT ${[...bytes.subarray(0, 1 + (seed % 8))].map((byte) => pieces[byte % pieces.length]).join('')}`;
-    const verdict = hasSeveralStatements(text) ? 'several' : 'one';
+    const verdict = [...statementStarts(text)].length > 1 ? 'several' : 'one';
     // A name makes pg prepare the text. Most texts are no valid SQL, and then any verdict is right.
     const answer = await db.query({ text, name: String(seed) }).then(() => '', String);
     if (answer && !answer.includes('multiple commands')) continue;
@@ -130,12 +131,9 @@ for (const driver of ['pg', 'pg with its option pipeline', 'postgres']) {
 for (const driver of ['pg', 'postgres']) {
   const pool = async (t: TestContext, url?: string) => used((await opened(t, driver, url)).root);
 
-  test(`${driver}: a rollback is no write, and a new column fails none`, async (t) => {
+  test(`${driver}: a new column fails no call`, async (t) => {
     const [db, row] = [await pool(t), subject()];
     await using g = await client.grant(row.scope);
-    await assert.rejects(g.execute(db, 'ROLLBACK', [], { intent: 'one' }), { name: 'UsageError' });
-    assert.equal((await g.execute(db, "SELECT 'a; b'; -- c; d", [], { intent: 'one' })).replayed, false);
-
     await admin(`CREATE TABLE wide_${driver} AS SELECT 1 AS a; GRANT SELECT ON wide_${driver} TO app`);
     const read = async () => (await g.execute(db, `SELECT * FROM wide_${driver}`)).rows;
     assert.deepEqual(await read(), [{ a: 1 }]);
@@ -178,7 +176,8 @@ for (const driver of ['pg', 'postgres']) {
       ["SELECT '100% $1' AS text -- a comment", [], [{ text: '100% $1' }]],
       ["/* first */ SELECT $1::jsonb ->> 'a' AS text", [{ a: 'b' }], [{ text: 'b' }]],
       ["SELECT $1::jsonb ->> 'a' AS text", [{ a: 'b' }], [{ text: 'b' }]],
-      ['DO $$ BEGIN END $$', [], []],
+      ["SELECT 'a; b' AS text; -- c; d", [], [{ text: 'a; b' }]],
+      ['DO $$ BEGIN NULL; END $$', [], []],
     ];
     for (const [sql, params, rows] of cases) assert.deepEqual((await g.execute(root, sql, params)).rows, rows);
     await g.execute(root, row.insert('b; c'));

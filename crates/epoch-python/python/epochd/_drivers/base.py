@@ -85,6 +85,16 @@ class Driver(ABC):
     async def execute(self, statement: Statement) -> Result:
         """Runs the application's statement, with the application's cursor and row factories."""
 
+    def text_of(self, sql: Any) -> str:
+        """Returns the application's statement as text, with `?` for what psycopg would quote."""
+        if isinstance(sql, (str, bytes)):
+            return sql if isinstance(sql, str) else sql.decode(errors="replace")
+        # The classes are told by name, because psycopg and psycopg2 each have their own.
+        kinds = {kind.__name__ for kind in type(sql).__mro__}
+        if kinds & {"Composed", "Template"}:
+            return "".join(map(self.text_of, sql))
+        return str(sql.as_string(None)) if "SQL" in kinds else "?"
+
     def can_pipeline(self) -> bool:
         """Whether `pipeline` works on this connection now. The connection must be idle."""
         return False
@@ -230,9 +240,9 @@ class Driver(ABC):
         return future.result()
 
     async def shielded(self, steps: Coroutine[Any, Any, None]) -> None:
-        """Runs the clean-up `steps` to the end, even if the calling task is cancelled.
+        """Runs `steps` to the end, even if the calling task is cancelled.
 
-        The clean-up uses the connection, so it must finish before the caller continues.
+        They use the connection, so they must finish before the caller continues.
         """
         if not self.is_async:
             return await steps

@@ -15,7 +15,6 @@ from typing import Any
 import psycopg
 from psycopg.rows import tuple_row
 
-from .._errors import ABORTED, UsageError
 from .base import Driver, NotAdmitted, Result, Row, Statement, Values, pyformat
 from .errors import is_disconnect
 
@@ -82,9 +81,6 @@ class Pipeline:
                 errors.append(error)
             if errors:
                 raise errors[0]
-            is_undone = self._write.statusmessage in ("ROLLBACK", "PREPARE TRANSACTION")
-            if is_undone or self._control.statusmessage != "COMMIT":
-                raise UsageError(ABORTED)
 
     def _begin(self) -> str:
         """Returns the BEGIN that psycopg would send for this connection."""

@@ -62,6 +62,11 @@ class SqlAlchemy(Driver):
         rows = result.all() if getattr(result, "returns_rows", True) else []
         return Result.of(getattr(result, "rowcount", 0), rows)
 
+    def text_of(self, sql: Any) -> str:
+        if isinstance(sql, sqlalchemy.ClauseElement):
+            return str(sql.compile(dialect=self._bind.dialect))
+        return super().text_of(sql)
+
     async def in_transaction(self) -> bool:
         return bool(self._given.in_transaction())
 
