@@ -155,14 +155,14 @@ $$;
 -- the table is in `opened` and has rows before the guard's first write. protect() calls it.
 CREATE FUNCTION epoch_guard.note_protect(target regclass) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    WITH protected AS (
-        SELECT oid, relispartition FROM pg_class WHERE oid = $1 AND relpersistence <> 't' AND EXISTS (SELECT
-            FROM pg_trigger t WHERE tgrelid = $1 AND tgfoid = 'epoch_guard.refuse_change'::regproc AND age(t.xmin) <= 0)
-    ), named AS (
-        INSERT INTO epoch_guard.protected_name SELECT $1::text, oid FROM protected WHERE NOT relispartition
-        EXCEPT TABLE epoch_guard.protected_name
-    )
-    SELECT epoch_guard.expect_cutoff() FROM protected
-    WHERE EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = $1)
-        OR $1 IN (TABLE epoch_guard.opened) AND pg_relation_size($1) > 0 AND NOT EXISTS (SELECT FROM epoch_guard.fence)
+    INSERT INTO epoch_guard.protected_name SELECT $1::text, oid FROM pg_class
+    WHERE oid = $1 AND relpersistence <> 't' AND NOT relispartition AND epoch_guard.is_enforced($1)
+    EXCEPT TABLE epoch_guard.protected_name;
+    SELECT epoch_guard.expect_cutoff() FROM pg_class c
+    WHERE c.oid = $1 AND relpersistence <> 't'
+        AND EXISTS (SELECT FROM pg_trigger t
+            WHERE tgrelid = $1 AND tgfoid = 'epoch_guard.refuse_change'::regproc AND age(t.xmin) <= 0)
+        AND (EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = $1)
+            OR $1 IN (TABLE epoch_guard.opened) AND pg_relation_size($1) > 0
+                AND NOT EXISTS (SELECT FROM epoch_guard.fence))
 $$;

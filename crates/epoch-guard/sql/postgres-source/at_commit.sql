@@ -45,9 +45,12 @@ END $$;
 -- The deferred trigger. It first queues itself again, to run after the writer's own deferred triggers,
 -- which may wait for locks. SET CONSTRAINTS also fires this trigger. The second run then starts at once,
 -- inside the first, and queues the work anew for the real commit. PREPARE TRANSACTION sweeps nothing,
--- because the transaction would go on holding the batch's locks.
+-- because the transaction would go on holding the batch's locks. A transaction that has turned
+-- read-only can queue nothing, so its first run is its last.
 CREATE FUNCTION epoch_guard.at_commit() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+DECLARE
+    may_go_on CONSTANT boolean := coalesce(current_query(), '') ~* 'prepare\s+transaction|set\s+constraints';
 BEGIN
     -- Ignore other tables, to which another role may have attached this SECURITY DEFINER function.
     IF TG_RELID <> 'epoch_guard.commit_request'::regclass THEN
@@ -55,12 +58,12 @@ BEGIN
     ELSIF pg_trigger_depth() > 1 THEN
         PERFORM epoch_guard.queue_at_commit(is_last => false);
         RETURN NULL;
-    ELSIF NOT NEW.is_last AND current_setting('transaction_read_only') = 'off' THEN
+    ELSIF NOT NEW.is_last AND (may_go_on OR current_setting('transaction_read_only') = 'off') THEN
         PERFORM epoch_guard.queue_at_commit(is_last => true);
         RETURN NULL;
     END IF;
     PERFORM epoch_guard.make_durable();
-    IF epoch_guard.is_sweep_due() AND coalesce(current_query(), '') !~* 'prepare\s+transaction|set\s+constraints' THEN
+    IF epoch_guard.is_sweep_due() AND NOT may_go_on THEN
         BEGIN
             PERFORM epoch_guard.sweep();
         EXCEPTION

@@ -88,7 +88,6 @@ BEGIN
     LOOP
         EXECUTE format('CREATE TRIGGER epoch_protect AFTER INSERT OR UPDATE OR DELETE OR TRUNCATE
             ON %s EXECUTE FUNCTION epoch_guard.refuse_change(%L)', member.name, template);
-        PERFORM epoch_guard.note_protect(member.name);
         CONTINUE WHEN member.has_row_triggers;
         -- The row triggers are AFTER triggers, so that they see the effects of other triggers and of
         -- generated columns.
@@ -113,6 +112,7 @@ BEGIN
     LOOP
         EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', member.name, member.tgname);
     END LOOP;
+    PERFORM epoch_guard.note_protect(name) FROM epoch_guard.table_tree(target) name;
 END $$;
 
 CREATE FUNCTION epoch_guard.drop_triggers(target regclass) RETURNS void

@@ -231,18 +231,20 @@ CREATE OR REPLACE FUNCTION epoch_guard.at_commit()
  SET search_path TO 'pg_catalog', 'pg_temp'
  SET enable_seqscan TO 'off'
 AS $function$
+DECLARE
+    may_go_on CONSTANT boolean := coalesce(current_query(), '') ~* 'prepare\s+transaction|set\s+constraints';
 BEGIN
     IF TG_RELID <> 'epoch_guard.commit_request'::regclass THEN
         RETURN NULL;
     ELSIF pg_trigger_depth() > 1 THEN
         PERFORM epoch_guard.queue_at_commit(is_last => false);
         RETURN NULL;
-    ELSIF NOT NEW.is_last AND current_setting('transaction_read_only') = 'off' THEN
+    ELSIF NOT NEW.is_last AND (may_go_on OR current_setting('transaction_read_only') = 'off') THEN
         PERFORM epoch_guard.queue_at_commit(is_last => true);
         RETURN NULL;
     END IF;
     PERFORM epoch_guard.make_durable();
-    IF epoch_guard.is_sweep_due() AND coalesce(current_query(), '') !~* 'prepare\s+transaction|set\s+constraints' THEN
+    IF epoch_guard.is_sweep_due() AND NOT may_go_on THEN
         BEGIN
             PERFORM epoch_guard.sweep();
         EXCEPTION
@@ -496,7 +498,6 @@ BEGIN
     LOOP
         EXECUTE format('CREATE TRIGGER epoch_protect AFTER INSERT OR UPDATE OR DELETE OR TRUNCATE
             ON %s EXECUTE FUNCTION epoch_guard.refuse_change(%L)', member.name, template);
-        PERFORM epoch_guard.note_protect(member.name);
         CONTINUE WHEN member.has_row_triggers;
         FOR event IN SELECT * FROM (VALUES
             ('insert', new_rest, new_rest), ('update', old_rest, new_rest), ('delete', old_rest, old_rest)
@@ -518,6 +519,7 @@ BEGIN
     LOOP
         EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', member.name, member.tgname);
     END LOOP;
+    PERFORM epoch_guard.note_protect(name) FROM epoch_guard.table_tree(target) name;
 END $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.cutoff(config epoch_guard.config)
@@ -989,16 +991,16 @@ CREATE OR REPLACE FUNCTION epoch_guard.note_protect(target regclass)
  SECURITY DEFINER
  SET search_path TO 'pg_catalog', 'pg_temp'
 AS $function$
-    WITH protected AS (
-        SELECT oid, relispartition FROM pg_class WHERE oid = $1 AND relpersistence <> 't' AND EXISTS (SELECT
-            FROM pg_trigger t WHERE tgrelid = $1 AND tgfoid = 'epoch_guard.refuse_change'::regproc AND age(t.xmin) <= 0)
-    ), named AS (
-        INSERT INTO epoch_guard.protected_name SELECT $1::text, oid FROM protected WHERE NOT relispartition
-        EXCEPT TABLE epoch_guard.protected_name
-    )
-    SELECT epoch_guard.expect_cutoff() FROM protected
-    WHERE EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = $1)
-        OR $1 IN (TABLE epoch_guard.opened) AND pg_relation_size($1) > 0 AND NOT EXISTS (SELECT FROM epoch_guard.fence)
+    INSERT INTO epoch_guard.protected_name SELECT $1::text, oid FROM pg_class
+    WHERE oid = $1 AND relpersistence <> 't' AND NOT relispartition AND epoch_guard.is_enforced($1)
+    EXCEPT TABLE epoch_guard.protected_name;
+    SELECT epoch_guard.expect_cutoff() FROM pg_class c
+    WHERE c.oid = $1 AND relpersistence <> 't'
+        AND EXISTS (SELECT FROM pg_trigger t
+            WHERE tgrelid = $1 AND tgfoid = 'epoch_guard.refuse_change'::regproc AND age(t.xmin) <= 0)
+        AND (EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = $1)
+            OR $1 IN (TABLE epoch_guard.opened) AND pg_relation_size($1) > 0
+                AND NOT EXISTS (SELECT FROM epoch_guard.fence))
 $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.note_unprotect(target regclass)

@@ -123,6 +123,19 @@ async fn with_trust_failover_a_raise_waits_for_the_standby() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs tools (postgres): run scripts/test system"]
+async fn a_read_only_transaction_cannot_use_up_the_trigger_of_its_commit() -> Result<()> {
+    let db = primary("").await?;
+    let raise = admission("a", 1) + "SET TRANSACTION READ ONLY";
+    let app = db.open("app", &raise).await?;
+    assert_eq!(
+        attempt(&app, "SET CONSTRAINTS ALL IMMEDIATE").await?,
+        "25006"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn a_barrier_that_is_retried_after_a_cancelled_wait_waits_again() -> Result<()> {
     let db = primary("ALTER ROLE app SET synchronous_commit = off").await?;
     trust_failover(&db).await?;

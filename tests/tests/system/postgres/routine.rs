@@ -18,6 +18,11 @@ async fn after_a_swap_by_rename_the_status_fails_until_the_owner_decides() -> Re
         ("SELECT epoch_guard.protect('report', 'r/{id}')", 0),
         (swap, 1),
         ("SELECT epoch_guard.unprotect('report')", 0),
+        (
+            "ALTER TABLE former RENAME TO again; SELECT epoch_guard.protect('again', 'r/{id}');
+            ALTER TABLE again RENAME TO former; CREATE TABLE again (LIKE report)",
+            1,
+        ),
     ] {
         postgres.sql("db", change).await?;
         // The install that cron runs must not make the guard forget the swap.
@@ -27,7 +32,11 @@ async fn after_a_swap_by_rename_the_status_fails_until_the_owner_decides() -> Re
         }
         let problems = "SELECT problem FROM epoch_guard.problems() WHERE blocks";
         let problems = postgres.sql("db", problems).await?;
-        assert_eq!(problems.contains("public.report"), code == 1, "{problems}");
+        assert_eq!(
+            problems.contains("has taken the name"),
+            code == 1,
+            "{problems}"
+        );
     }
     shell.cluster.unharmed()
 }
