@@ -21,6 +21,7 @@ import report_worker
 import sqlalchemy
 from databases import POSTGRES, Database, done, entered, insert
 from psycopg.rows import dict_row
+from sqlalchemy.orm import DeclarativeBase, mapped_column
 from support import PATIENCE, former_grant, holder_of, in_event_loop, revoke, until
 from test_commits import Gate, gate, losing
 from test_postgres import STEPS, install
@@ -254,6 +255,30 @@ async def test_a_text_that_is_not_one_statement_is_refused_before_it_runs(
     assert database.bodies("note", report_id) == ["a; b"]
 
 
+@pytest.mark.parametrize("database", ["sqlalchemy-psycopg-session"], indirect=True)
+@in_event_loop
+async def test_sqlalchemys_constructs_run_as_in_the_session(
+    client: epochd.Client, database: Database, scope: str, report_id: str
+) -> None:
+    class Base(DeclarativeBase):
+        pass
+
+    class Note(Base):
+        __tablename__ = "note"
+        id = mapped_column(sqlalchemy.Text, primary_key=True)
+        body = mapped_column(sqlalchemy.Text)
+
+    chosen = sqlalchemy.text("id = :id").bindparams(id=report_id)
+    statements = [
+        (sqlalchemy.insert(Note), [{"id": report_id, "body": "a"}]),
+        (sqlalchemy.update(Note.__table__).where(chosen), {"body": "b"}),
+        (sqlalchemy.select(Note.body).where(chosen), None),
+    ]
+    async with database.connect() as db, client.grant(scope) as g:
+        results = [g.execute(db.connection, sql, params) for sql, params in statements]
+    assert [(it.rowcount, it.rows) for it in results] == [(-1, []), (1, []), (1, [("b",)])]
+
+
 def test_statements_are_counted_as_the_server_counts_them(db: Db) -> None:
     pieces = ["'", "E'", '"', "\\", "$$", "$a$", "$1", "/*", "*/", "--", "\n", "\r", " ", "a", "é"]
     pieces += ["'\n'", ";", ";", "; SELECT ", "; SELECT "]
@@ -269,9 +294,7 @@ def test_statements_are_counted_as_the_server_counts_them(db: Db) -> None:
     assert min(verdicts[True], verdicts[False]) > 500
 
 
-@pytest.mark.parametrize(
-    "database", [name for name in POSTGRES if "async" in name], indirect=True
-)
+@pytest.mark.parametrize("database", [name for name in POSTGRES if "async" in name], indirect=True)
 @in_event_loop
 async def test_a_call_that_is_cancelled_at_any_await_leaves_no_transaction_open(
     client: epochd.Client, database: Database, scope: str, report_id: str
@@ -289,6 +312,25 @@ async def test_a_call_that_is_cancelled_at_any_await_leaves_no_transaction_open(
             async with entered(db.begin()):
                 await done(db.execute(insert("note", report_id, str(turns))))
             assert str(turns) in database.bodies("note", report_id)
+
+
+@pytest.mark.parametrize("database", ["asyncpg"], indirect=True)
+@in_event_loop
+async def test_a_call_that_is_cancelled_again_and_again_swallows_no_later_write(
+    client: epochd.Client, database: Database, scope: str, report_id: str
+) -> None:
+    for turns in (1, 2, 3, 4, 6, 9, 15, 30, 60, 120):
+        async with database.connect() as db, client.grant(scope) as g:
+            call = asyncio.ensure_future(g.execute(db.connection, "SELECT pg_sleep(60)"))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            # anyio's time-outs cancel a task at each of its awaits.
+            while call.cancel():
+                await asyncio.sleep(0)
+            assert call.cancelled()
+            if not db.connection.is_closed():
+                await db.execute(insert("note", report_id, str(turns)))
+                assert str(turns) in database.bodies("note", report_id)
 
 
 def test_a_connection_is_restored_or_closed_after_a_statement_that_no_pipeline_takes(

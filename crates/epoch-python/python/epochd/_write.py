@@ -27,7 +27,7 @@ class Admission:
 class Executed(Admission):
     """The result of `Grant.execute`. On a replay the statement did not run, and has no rows."""
 
-    #: How many rows the statement changed or returned.
+    #: How many rows the statement changed or returned. It is -1 if SQLAlchemy's ORM has no count.
     rowcount: int = 0
     #: The rows of a `RETURNING` clause or a `SELECT`, in the form that the connection gives them.
     rows: list[Any] = field(default_factory=list)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import re
 import weakref
@@ -19,6 +20,8 @@ from .base import PLACEHOLDER, Driver, HasFailed, IsOpen, Result, Row, Statement
 
 #: Matches statements that cannot return rows.
 _RETURNS_NOTHING = re.compile(r"\s*(INSERT|UPDATE|DELETE)\b(?!.*RETURNING)", re.I | re.S)
+#: How long a cancelled call still waits for the answer to its BEGIN.
+_BEGIN_GRACE_SECONDS = 1
 
 
 class Asyncpg(Driver):
@@ -68,11 +71,23 @@ class Asyncpg(Driver):
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
-        async with AsyncExitStack() as stack:
-            # After a cancelled BEGIN, asyncpg would stay in the transaction, and never commit the
-            # caller's later writes. So the BEGIN runs to its end, and the stack rolls it back.
-            await self.shielded(stack.enter_async_context(self._connection.transaction()))
-            yield
+        # If a BEGIN or a ROLLBACK is cancelled, asyncpg stays in the transaction, and never commits
+        # the caller's later writes. So both must run to their end, or the connection is closed.
+        connection, stack, is_committing = self._raw(), AsyncExitStack(), False
+        begin = asyncio.ensure_future(stack.enter_async_context(self._connection.transaction()))
+        try:
+            async with stack:
+                try:
+                    await asyncio.shield(begin)
+                except asyncio.CancelledError:
+                    await asyncio.wait([begin], timeout=_BEGIN_GRACE_SECONDS)
+                    raise
+                yield
+                is_committing = True
+        except asyncio.CancelledError:
+            if begin.cancel() or (connection.is_in_transaction() and not is_committing):
+                connection.terminate()
+            raise
 
     async def savepoints(self) -> list[str]:
         # After a refusal, the savepoints of nested transaction blocks must be recreated. Otherwise

@@ -240,9 +240,9 @@ class Driver(ABC):
         return future.result()
 
     async def shielded(self, steps: Coroutine[Any, Any, None]) -> None:
-        """Runs `steps` to the end, even if the calling task is cancelled.
+        """Runs the clean-up `steps` to the end, even if the calling task is cancelled.
 
-        They use the connection, so they must finish before the caller continues.
+        The clean-up uses the connection, so it must finish before the caller continues.
         """
         if not self.is_async:
             return await steps

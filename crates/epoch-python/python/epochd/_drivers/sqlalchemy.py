@@ -58,14 +58,16 @@ class SqlAlchemy(Driver):
         # A session could otherwise choose an engine on which nothing was admitted.
         options = {"bind_arguments": {"bind": self._bind}} if self._is_session else {}
         result = await self.done(self._given.execute(query, params, **options))
-        # The result of an ORM query has neither attribute.
-        rows = result.all() if getattr(result, "returns_rows", True) else []
-        return Result.of(getattr(result, "rowcount", 0), rows)
+        try:
+            rows = result.all()
+        except sqlalchemy.exc.ResourceClosedError:
+            # The statement returns no rows. An ORM's bulk write has no count either.
+            return Result.of(result.rowcount, []) if hasattr(result, "rowcount") else Result(-1, [])
+        return Result.of(0, rows)
 
     def text_of(self, sql: Any) -> str:
-        if isinstance(sql, sqlalchemy.ClauseElement):
-            return str(sql.compile(dialect=self._bind.dialect))
-        return super().text_of(sql)
+        is_text = isinstance(sql, (sqlalchemy.TextClause, sqlalchemy.TextualSelect, sqlalchemy.DDL))
+        return str(sql) if is_text else super().text_of(sql)
 
     async def in_transaction(self) -> bool:
         return bool(self._given.in_transaction())
