@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+import asyncpg
 import psycopg
 import psycopg2.sql
 import pytest
@@ -328,7 +329,10 @@ async def test_a_call_that_is_cancelled_again_and_again_swallows_no_later_write(
             while call.cancel():
                 await asyncio.sleep(0)
             assert call.cancelled()
-            if not db.connection.is_closed():
+            if db.connection.is_closed():
+                with pytest.raises(asyncpg.InterfaceError, match="closed"):
+                    await g.execute(db.connection, "SELECT")
+            else:
                 await db.execute(insert("note", report_id, str(turns)))
                 assert str(turns) in database.bodies("note", report_id)
 

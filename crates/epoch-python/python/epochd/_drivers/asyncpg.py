@@ -61,10 +61,10 @@ class Asyncpg(Driver):
         return Result.of(int(count) if count.isdecimal() else 0, rows)
 
     async def in_transaction(self) -> bool:
-        return bool(self._connection.is_in_transaction())
+        return _is_in_transaction(self._connection)
 
     async def autocommits(self) -> bool:
-        return not await self.in_transaction()
+        return not self._connection.is_closed() and not await self.in_transaction()
 
     async def runs_without_begin(self) -> bool:
         return True
@@ -85,7 +85,7 @@ class Asyncpg(Driver):
                 yield
                 is_committing = True
         except asyncio.CancelledError:
-            if begin.cancel() or (connection.is_in_transaction() and not is_committing):
+            if begin.cancel() or (_is_in_transaction(connection) and not is_committing):
                 connection.terminate()
             raise
 
@@ -112,7 +112,7 @@ class Asyncpg(Driver):
 
         def is_open() -> bool:
             connection = alive()
-            if connection is None or connection.is_closed() or not connection.is_in_transaction():
+            if connection is None or not _is_in_transaction(connection):
                 return False
             # `_top_xact` is None while the COMMIT is in flight, and after a BEGIN in plain SQL.
             current = connection._top_xact
@@ -135,6 +135,11 @@ class Asyncpg(Driver):
     def _raw(self) -> Any:
         """Returns the real connection, unwrapping a pool's proxy."""
         return getattr(self._connection, "_con", self._connection)
+
+
+def _is_in_transaction(connection: Any) -> bool:
+    # After `terminate`, asyncpg's own method raises AttributeError.
+    return not connection.is_closed() and bool(connection.is_in_transaction())
 
 
 class _QueryLog:
