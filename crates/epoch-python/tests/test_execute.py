@@ -243,11 +243,12 @@ async def test_a_text_that_is_not_one_statement_is_refused_before_it_runs(
     client: epochd.Client, database: Database, scope: str, report_id: str
 ) -> None:
     text = f"{insert('note', report_id, 'admitted')}; COMMIT; {insert('note', report_id, 'bare')}"
-    forms = [text, text.encode(), "", "-- later\n;", "COMMIT", "/* undo */ rollback and chain;"]
-    forms += [f"SELECT E'a' -- goes on\n'\\''; {text}"]
+    forms: list[Any] = [text, text.encode(), "", "-- later\n;", "COMMIT"]
+    forms += ["/* undo */ rollback and chain;", f"SELECT E'a' -- goes on\n'\\''; {text}"]
     forms += [sql.SQL("{}").format(sql.SQL(text)) for sql in (psycopg.sql, psycopg2.sql)]
     if database.driver.startswith("sqlalchemy"):
-        forms += [sqlalchemy.text(text), sqlalchemy.text(text).columns(), sqlalchemy.DDL(text)]
+        forms += [sqlalchemy.text(text), sqlalchemy.text(text).columns()]
+        forms += [sqlalchemy.DDL(text)]  # type: ignore[no-untyped-call]
     async with database.connect() as db, client.grant(scope) as g:
         for form in forms:
             with pytest.raises(epochd.UsageError, match="one statement"):
@@ -272,7 +273,7 @@ async def test_sqlalchemys_constructs_run_as_in_the_session(
     chosen = sqlalchemy.text("id = :id").bindparams(id=report_id)
     statements = [
         (sqlalchemy.insert(Note), [{"id": report_id, "body": "a"}]),
-        (sqlalchemy.update(Note.__table__).where(chosen), {"body": "b"}),
+        (Base.metadata.tables["note"].update().where(chosen), {"body": "b"}),
         (sqlalchemy.select(Note.body).where(chosen), None),
     ]
     async with database.connect() as db, client.grant(scope) as g:
