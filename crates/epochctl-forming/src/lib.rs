@@ -24,8 +24,10 @@
 //! | `signers.rs` | Retiring a lost disk's keys, and finding out which nodes sign. |
 //! | `workers.rs` | Tokens and permissions for workers. |
 //! | `store.rs`, `store/` | The key store: a folder, or Kubernetes Secrets. |
+//! | `api_server.rs` | Calls to Kubernetes. |
 //! | `entries.rs`, `records.rs` | Its keys and tokens; its records of what was done. |
 
+mod api_server;
 mod cluster;
 mod decide;
 pub mod entries;

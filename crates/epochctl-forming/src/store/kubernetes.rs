@@ -14,20 +14,16 @@
 //!
 //! No Secret has an owner, so none is deleted with the Job or the release.
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-use std::{env, fmt, fs, io};
+use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Certificate, Client, RequestBuilder, StatusCode, redirect};
+use reqwest::{RequestBuilder, StatusCode};
 use serde_json::{Value, json};
 
-/// Where the kubelet mounts the pod's credentials.
-const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// The time-out of a request. It allows for an admission webhook, which may take 30 s.
-const REQUEST_WITHIN: Duration = Duration::from_secs(40);
+use crate::api_server::{ApiError, ApiServer};
+
 /// How many conflicts one write may meet before it gives up. Each conflict means that another
 /// command has written an entry, and a command writes far fewer entries than this.
 const CONFLICTS_MAX: usize = 100;
@@ -43,22 +39,9 @@ pub enum SecretsError {
          inner hyphens, as in kubernetes:epochd"
     )]
     Name(String),
-    /// The environment names no API server.
-    #[error(
-        "keys in Kubernetes work only in a pod, and {0} is not set. Elsewhere, give --keys a folder"
-    )]
-    OutsidePod(&'static str),
-    /// A file of the service account is unreadable.
-    #[error("{} cannot be read: the pod needs automountServiceAccountToken", file.display())]
-    Account {
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// The API server gave no usable answer.
-    #[error("the call to the Kubernetes API server failed; check that this pod can reach it")]
-    Request(#[from] reqwest::Error),
+    /// The API server gave no answer.
+    #[error(transparent)]
+    Api(#[from] ApiError),
     /// The API server refused.
     #[error("Kubernetes answers {status} for the Secret {secret}: {message:?}. {}", advice(*status))]
     Refused {
@@ -97,8 +80,7 @@ pub struct Secrets {
     name: String,
     /// The URL of the namespace's Secrets.
     collection: String,
-    token_file: PathBuf,
-    client: Client,
+    api: ApiServer,
 }
 
 impl fmt::Display for Secrets {
@@ -113,24 +95,11 @@ impl Secrets {
         if !is_dns_label(name) {
             return Err(SecretsError::Name(name.to_owned()));
         }
-        let variable = |name| env::var(name).ok().ok_or(SecretsError::OutsidePod(name));
-        let host = variable("KUBERNETES_SERVICE_HOST")?;
-        let port = variable("KUBERNETES_SERVICE_PORT")?;
-        let account = Path::new(ACCOUNT_FOLDER);
-        let namespace = read_account_file(&account.join("namespace"))?;
-        let ca = read_account_file(&account.join("ca.crt"))?;
-        let client = Client::builder()
-            .user_agent(concat!("epochctl/", env!("CARGO_PKG_VERSION")))
-            .tls_certs_only(Certificate::from_pem_bundle(ca.as_bytes())?)
-            .redirect(redirect::Policy::none())
-            .no_proxy()
-            .timeout(REQUEST_WITHIN)
-            .build()?;
+        let api = ApiServer::in_pod()?;
         Ok(Self {
             name: name.to_owned(),
-            collection: collection_url(&host, &port, &namespace),
-            token_file: account.join("token"),
-            client,
+            collection: api.url("api/v1", "secrets"),
+            api,
         })
     }
 
@@ -155,7 +124,7 @@ impl Secrets {
                     None => self.addition(&secret, &object, &data),
                 },
             };
-            match self.send(write).await? {
+            match self.api.send(write).await? {
                 (status, _) if status.is_success() => return Ok(text.to_owned()),
                 (StatusCode::CONFLICT, _) => {}
                 (status, answer) => return Err(refusal(&secret, status, &answer)),
@@ -187,7 +156,7 @@ impl Secrets {
             "app.kubernetes.io/managed-by": "epochctl",
             "app.kubernetes.io/part-of": self.name,
         });
-        self.client.post(&self.collection).json(&json!({
+        self.api.client.post(&self.collection).json(&json!({
             "apiVersion": "v1",
             "kind": "Secret",
             "metadata": { "name": secret, "labels": labels },
@@ -200,7 +169,8 @@ impl Secrets {
     fn addition(&self, secret: &str, object: &Value, data: &Value) -> RequestBuilder {
         let version = &object["metadata"]["resourceVersion"];
         let patch = json!({ "metadata": { "resourceVersion": version }, "data": data });
-        self.client
+        self.api
+            .client
             .patch(format!("{}/{secret}", self.collection))
             .header(CONTENT_TYPE, "application/merge-patch+json")
             .body(patch.to_string())
@@ -210,40 +180,13 @@ impl Secrets {
     /// found. Any other 404 is an error, because a record that wrongly seemed to be missing would
     /// allow a new cluster to be formed.
     async fn fetch(&self, secret: &str) -> Result<Option<Value>, SecretsError> {
-        let request = self.client.get(format!("{}/{secret}", self.collection));
-        match self.send(request).await? {
+        let request = self.api.client.get(format!("{}/{secret}", self.collection));
+        match self.api.send(request).await? {
             (StatusCode::OK, object) if object["kind"] == "Secret" => Ok(Some(object)),
             (StatusCode::NOT_FOUND, answer) if answer["details"]["name"] == secret => Ok(None),
             (status, answer) => Err(refusal(secret, status, &answer)),
         }
     }
-
-    /// Sends a request. An answer that is not JSON, such as a proxy's error page, becomes `null`.
-    async fn send(&self, request: RequestBuilder) -> Result<(StatusCode, Value), SecretsError> {
-        // Read the token for each request, because the kubelet replaces it.
-        let token = read_account_file(&self.token_file)?;
-        let response = request.bearer_auth(token).send().await?;
-        let status = response.status();
-        let body = response.bytes().await?;
-        Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
-    }
-}
-
-fn collection_url(host: &str, port: &str, namespace: &str) -> String {
-    let path = format!("api/v1/namespaces/{namespace}/secrets");
-    if host.contains(':') {
-        format!("https://[{host}]:{port}/{path}")
-    } else {
-        format!("https://{host}:{port}/{path}")
-    }
-}
-
-fn read_account_file(file: &Path) -> Result<String, SecretsError> {
-    let text = fs::read_to_string(file).map_err(|source| SecretsError::Account {
-        file: file.to_owned(),
-        source,
-    })?;
-    Ok(text.trim().to_owned())
 }
 
 fn text_in(object: &Value, secret: &str, entry: &str) -> Result<Option<String>, SecretsError> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::http::Method;
 use axum::{Json, Router};
+use reqwest::Client;
 use tempfile::NamedTempFile;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -34,12 +35,16 @@ async fn answering(answers: Vec<(StatusCode, Value)>) -> Mock {
     let secrets = Secrets {
         name: "e".to_owned(),
         collection: format!("http://{}/secrets", listener.local_addr().unwrap()),
-        token_file: token.path().to_owned(),
-        client: Client::builder()
-            .no_proxy()
-            .tls_certs_only([])
-            .build()
-            .unwrap(),
+        api: ApiServer {
+            origin: String::new(),
+            namespace: String::new(),
+            token_file: token.path().to_owned(),
+            client: Client::builder()
+                .no_proxy()
+                .tls_certs_only([])
+                .build()
+                .unwrap(),
+        },
     };
     tokio::spawn(axum::serve(listener, router).into_future());
     Mock {
@@ -111,10 +116,8 @@ async fn a_secret_that_pods_mount_has_one_entry() {
 }
 
 #[test]
-fn names_and_addresses_make_valid_urls() {
+fn a_name_that_would_change_the_url_is_refused() {
     for name in ["", "../pods", "a?b", "Epochd", "a-"] {
         assert!(matches!(Secrets::in_pod(name), Err(SecretsError::Name(_))));
     }
-    let url = collection_url("::1", "443", "n");
-    assert_eq!(url, "https://[::1]:443/api/v1/namespaces/n/secrets");
 }
