@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use epoch_core::RootKey;
 use epochd_enrolment::secrets::new_token;
-use epochd_enrolment::{Authority, FormingSecret, Ticket, TlsKey};
+use epochd_enrolment::{FormingSecret, Ticket, TlsKey};
 
 use crate::error::{Refusal, Result};
 use crate::{FormError, KeyStore};
@@ -80,13 +80,6 @@ impl KeyStore {
                 .await?;
         }
         Ok(())
-    }
-
-    pub(crate) async fn authority(&self, ca: CaEntries) -> Result<Authority> {
-        let certificate = self.required(ca.certificate).await?;
-        let key = self.required(ca.key).await?;
-        let key = TlsKey::parse(&key).map_err(|why| self.damaged(ca.key, why))?;
-        Authority::new(certificate, key).map_err(|why| self.damaged(ca.certificate, why))
     }
 
     async fn required(&self, entry: &str) -> Result<String> {

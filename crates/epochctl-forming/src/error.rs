@@ -11,6 +11,8 @@ pub(crate) type Result<T = ()> = std::result::Result<T, FormError>;
 /// The advice for a node whose disk must not be used by a member of the cluster.
 const EMPTY_IT: &str = "stop that node, empty its data folder, start it with the ticket, and run \
                         this again with --replace";
+const LOST_KEYS: &str =
+    "If the keys are lost, see \"The keys folder is lost\" in the manual's \"TLS\"";
 pub(crate) const RESTORE: &str = "`epochd restore` (the runbook's \"Restore a backup\")";
 
 /// Why the listed nodes are not all ready voters. What was done so far stays, and the next run
@@ -40,7 +42,7 @@ pub enum FormError {
 pub enum Refusal {
     #[error(
         "{0} has no forming secret: check --keys. To make one, run `epochctl cluster ticket`, and \
-         start the nodes with that ticket"
+         start the nodes with that ticket. {LOST_KEYS}"
     )]
     NoSecret(String),
     #[error("{entry} in {store} is needed, and cannot be used: {why}. Put the right one back")]
@@ -51,7 +53,7 @@ pub enum Refusal {
     },
     #[error(
         "{0} has another ticket: check --keys, or start that node with the ticket that `epochctl \
-         cluster ticket` prints"
+         cluster ticket` prints. {LOST_KEYS}"
     )]
     OtherTicket(String),
     #[error("{address} refuses: {why}")]
@@ -87,7 +89,7 @@ pub enum Refusal {
     Untrusted { address: String, why: String },
     #[error(
         "{0} belongs to a cluster already, and --keys has nothing of that cluster, so no node was \
-         changed: give the keys that it was made with"
+         changed: give the keys that it was made with. {LOST_KEYS}"
     )]
     UnknownCluster(String),
     #[error(
@@ -136,10 +138,37 @@ pub enum Refusal {
     #[error("node {node} at {address} has lost a part of its log: {EMPTY_IT}")]
     LostLog { node: NodeId, address: String },
     #[error(
-        "the cluster does not trust the peer CA in {0}, so no member was changed. Put its current \
-         peer-ca.pem and peer-ca-key.pem there: a restore may have made new ones"
+        "the cluster does not trust the peer CA in {0}, so no peer certificate was issued. Put its current \
+         peer-ca.pem and peer-ca-key.pem there: a restore may have made new ones. If they are lost, \
+         give --new-ca peer"
     )]
     OtherPeerCa(String),
+    #[error(
+        "this machine's clock is {difference} the clock of {address}, so nothing was issued to that \
+         node: set the wrong clock right, and run this again"
+    )]
+    Clock { difference: String, address: String },
+    #[error(
+        "{0} cannot change to a new CA, because it has no ticket, runs an older epochd, or does not \
+         use the files in its tls/ folder: upgrade it, start it with the ticket, and run this again"
+    )]
+    TakesNoNewCa(String),
+    #[error(
+        "{0}, and the node cannot take a new one from this command: upgrade it, start it with the \
+         ticket, and run this again. Or see \"Renew by hand\" in the manual's \"TLS\""
+    )]
+    TakesNoRenewal(String),
+    #[error(
+        "{0}, and the peer CA in --keys cannot mend that: put the cluster's current peer-ca.pem and \
+         peer-ca-key.pem there, or give --new-ca peer. For a CA of your own, see \"Renew by hand\" in \
+         the manual's \"TLS\""
+    )]
+    NotRenewed(String),
+    #[error(
+        "the server certificate of {0} is not from client-ca.pem in --keys, so no new server CA was \
+         made. If that file is lost, copy it from a client. A CA of your own is yours to replace"
+    )]
+    OtherServerCa(String),
     #[error(
         "the nodes are in place, but too few can sign the trust bundle that drops the lost keys. \
          Put root-key.json back into --keys, and run this again. Or sign offline: `epochctl key bundle \

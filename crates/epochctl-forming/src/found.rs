@@ -39,6 +39,7 @@ impl Run<'_> {
             let Some(waiting) = all.find(|waiting| waiting.candidate.keys == recorded.keys) else {
                 continue;
             };
+            waiting.seen.check_clock()?;
             let place = MemberKind::Founder(node, self.founding(&formation).await?);
             self.prepare_server(survey, waiting).await?;
             let identity = Identity {
@@ -71,6 +72,7 @@ impl Run<'_> {
         if let [only] = survey.waiting.as_slice() {
             self.check_is_one_node(only).await?;
         }
+        survey.check_clocks()?;
         check_dialable(candidates().map(|node| &node.addresses[1]))?;
         for node in &survey.waiting {
             self.prepare_server(survey, node).await?;

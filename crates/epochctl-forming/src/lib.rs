@@ -8,8 +8,9 @@
 //! - **One key store forms one cluster, once.** Its formation record names the first nodes' keys, and
 //!   only those disks ever get a bootstrap file that may begin a log.
 //! - **A node id is bound to one disk's keys** in the store, before a certificate is issued for it.
-//! - **Entries of the store are never changed.** If two runs create the same entry, both continue
-//!   with the value that was stored first.
+//! - **Entries of the store are never changed, except for a CA's.** If two runs create the same entry,
+//!   both continue with the value that was stored first. A CA's entry changes only if it still has
+//!   the text that the run has read.
 //! - **Unreachable never means empty.** A disk counts as lost when a waiting node answers in its place.
 //!
 //! | File | Holds |
@@ -17,25 +18,32 @@
 //! | `run.rs`, `error.rs` | The loop, and the order of its steps; why it ends early. |
 //! | `nodes.rs`, `survey.rs` | The calls to one node; what all listed nodes turn out to be. |
 //! | `found.rs` | Forming a new cluster. |
-//! | `servers.rs` | The certificates that clients verify. |
+//! | `servers.rs`, `peers.rs` | The certificates that clients verify, and those between nodes: renewing them, and moving them to a new CA. |
+//! | `authorities.rs` | The two CAs in the store, and their successors. |
+//! | `expiry.rs` | The certificates that are near their end, although the run has done all it can. |
 //! | `cluster.rs` | Reaching a running cluster, and noticing that its majority is lost. |
 //! | `decide.rs`, `decide/` | The next change of members, as a pure function. |
 //! | `members.rs` | Making that change. |
 //! | `signers.rs` | Retiring a lost disk's keys, and finding out which nodes sign. |
 //! | `workers.rs` | Tokens and permissions for workers. |
 //! | `store.rs`, `store/` | The key store: a folder, or Kubernetes Secrets. |
+//! | `restart.rs`, `restart/` | `epochctl cluster restart-pods`, which upgrades the pods of the Helm chart. |
 //! | `api_server.rs` | Calls to Kubernetes. |
 //! | `entries.rs`, `records.rs` | Its keys and tokens; its records of what was done. |
 
 mod api_server;
+mod authorities;
 mod cluster;
 mod decide;
 pub mod entries;
 mod error;
+mod expiry;
 mod found;
 mod members;
 mod nodes;
+mod peers;
 mod records;
+mod restart;
 mod run;
 mod servers;
 mod signers;
@@ -43,7 +51,9 @@ mod store;
 mod survey;
 mod workers;
 
+pub use self::authorities::CaKind;
 pub use self::error::{FormError, Refusal};
+pub use self::restart::Restarter;
 pub use self::run::{Event, Formed, Goal, form};
 pub use self::signers::SoleSigner;
 pub use self::store::{KeyStore, StoreError};

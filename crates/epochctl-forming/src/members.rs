@@ -6,10 +6,10 @@ use epoch_proto::v1;
 use epochd_enrolment::Certificate;
 use epochd_enrolment::messages::{Delivery, Identity, MemberKind};
 
+use crate::authorities::CaKind;
 use crate::cluster::LiveCluster;
 use crate::decide::{MemberStep, Situation, is_learner};
-use crate::entries::PEER_CA;
-use crate::error::{Refusal, Result};
+use crate::error::Result;
 use crate::records::{Binding, Fact};
 use crate::run::Run;
 use crate::survey::{Survey, WaitingNode, check_dialable};
@@ -157,19 +157,22 @@ impl Run<'_> {
         identity: Identity,
         peer_cas: &[String],
     ) -> Result<(String, String)> {
-        let ca = self.store.authority(PEER_CA).await?;
-        let trusted = match peer_cas {
+        new.seen.check_clock()?;
+        let ca = self.store.ca(CaKind::Peer).await?;
+        let trusted: String = match peer_cas {
             // Take only the certificates, because an operator's file may hold the key too.
-            [] => Certificate::parse_all(&ca.certificate)
+            [] => Certificate::parse_all(ca.pem())
                 .map(|ca| ca.to_pem())
                 .collect(),
             known => known.join("\n"),
         };
-        let issued = ca.peer(identity.cluster_id, identity.node, &new.candidate.keys.peer)?;
-        let chain = Certificate::parse(&issued)?.chain_to(&trusted, &ca.certificate);
-        Ok((
-            chain.ok_or_else(|| Refusal::OtherPeerCa(self.store.to_string()))?,
-            trusted,
-        ))
+        let issue = |ca| self.issue_peer(&ca, identity, &new.candidate.keys.peer, &trusted);
+        // During a replacement, some nodes may not trust the next CA yet. So use that CA only if
+        // the leader no longer trusts the current one, or its key is lost.
+        let chain = match (ca.current().and_then(issue), ca.next()) {
+            (Err(_unusable), Some(next)) => issue(next),
+            (chain, _) => chain,
+        };
+        Ok((chain?, trusted))
     }
 }

@@ -1,11 +1,13 @@
 //! The calls to one listed node, outside the public API.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use epoch_client::Tls;
 use epoch_core::{Reason, error_chain};
+use epoch_proto::duration;
 use epochd_enrolment::messages::{self, Answer, Delivery, Description, ListedNode, Request};
 use epochd_enrolment::{FormingSecret, MessageError};
+use reqwest::header::DATE;
 use reqwest::{ClientBuilder, RequestBuilder, StatusCode};
 
 use crate::error::{FormError, Refusal, Result};
@@ -13,6 +15,9 @@ use crate::error::{FormError, Refusal, Result};
 /// The time-out for a node's answer. It is long enough for a silent name server, or for a
 /// delivery's flushes on a slow disk.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+/// Nothing is issued to a node whose clock differs from this machine's by more. Certificates are
+/// backdated by a day, so every clock that is about as close accepts them.
+const CLOCK_DIFFERENCE_S_MAX: u64 = 3_600;
 
 /// A listed node that has answered.
 #[derive(Debug, Clone)]
@@ -22,11 +27,31 @@ pub(crate) struct Sighting {
     /// The node's description of itself. `None` if the node has no ticket. Such a node cannot be
     /// waiting to join, so it is already a member of some cluster.
     pub(crate) description: Option<Description>,
+    /// The time in the header of the node's answer, in seconds since 1970.
+    pub(crate) clock_s: Option<u64>,
 }
 
 impl Sighting {
     pub(crate) fn address(&self) -> String {
         self.listed.client.clone()
+    }
+
+    /// Refuses if the node's clock and this machine's disagree. Call it before anything is issued
+    /// with this machine's time.
+    pub(crate) fn check_clock(&self) -> Result {
+        let now_s = epoch_clock::unix_ms() / 1_000;
+        match self.clock_s {
+            Some(node_s) if node_s.abs_diff(now_s) > CLOCK_DIFFERENCE_S_MAX => {
+                let side = if now_s > node_s { "ahead of" } else { "behind" };
+                let difference = format!("{} {side}", duration::rough(node_s.abs_diff(now_s)));
+                Err(Refusal::Clock {
+                    difference,
+                    address: self.address(),
+                }
+                .into())
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -48,8 +73,10 @@ impl Sighting {
 
     async fn ask_ready(&self, builder: ClientBuilder) -> Result<Option<String>> {
         match fetch(http_client(builder)?.get(self.url() + "/readyz")).await {
-            Ok((StatusCode::OK, _)) => Ok(None),
-            Ok((status, body)) => Ok(Some(problem(&body, "detail").unwrap_or(status.to_string()))),
+            Ok((StatusCode::OK, ..)) => Ok(None),
+            Ok((status, body, _clock_s)) => {
+                Ok(Some(problem(&body, "detail").unwrap_or(status.to_string())))
+            }
             // The node has just answered a request for which its certificate was not verified. So
             // if this verified connection fails, the certificate is not trusted.
             Err(error) if self.is_tls && error.is_connect() && !error.is_timeout() => {
@@ -100,12 +127,14 @@ impl Courier {
             listed: listed.clone(),
             is_tls: true,
             description: None,
+            clock_s: None,
         };
         let mut reply = self.post(&node, &request).await;
         if reply.as_ref().is_err_and(|error| !error.is_timeout()) {
             node.is_tls = false;
             reply = self.post(&node, &request).await.or(reply);
         }
+        node.clock_s = reply.as_ref().ok().and_then(|(.., clock_s)| *clock_s);
         match self.open(&node, &request, reply)? {
             Some(Answer::Described(description)) => node.description = Some(*description),
             Some(_other) => return Err(node.changed()),
@@ -139,7 +168,7 @@ impl Courier {
 
     /// Opens a node's sealed reply. `None` if the node has no ticket.
     fn open(&self, node: &Sighting, request: &str, reply: Reply) -> Result<Option<Answer>> {
-        let (status, body) = reply.map_err(|error| node.silent(error))?;
+        let (status, body, _clock_s) = reply.map_err(|error| node.silent(error))?;
         let address = node.address();
         let reason = problem(&body, "reason");
         if reason.as_deref() == Some(Reason::NotFound.as_str()) {
@@ -162,7 +191,8 @@ impl Courier {
     }
 }
 
-type Reply = reqwest::Result<(StatusCode, Vec<u8>)>;
+/// An answer's status, its body, and its time in seconds since 1970.
+type Reply = reqwest::Result<(StatusCode, Vec<u8>, Option<u64>)>;
 
 /// Returns a builder for an HTTP client that does not verify certificates, because a waiting node
 /// has none to verify. That is safe: sealed messages are authenticated, and hold no secret.
@@ -192,7 +222,11 @@ async fn fetch(request: RequestBuilder) -> Reply {
     {
         body.extend_from_slice(&chunk);
     }
-    Ok((response.status(), body))
+    let clock_s = response.headers().get(DATE).and_then(|date| {
+        let time = httpdate::parse_http_date(date.to_str().ok()?).ok()?;
+        Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs())
+    });
+    Ok((response.status(), body, clock_s))
 }
 
 /// One field of the API's JSON error.

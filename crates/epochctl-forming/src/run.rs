@@ -1,5 +1,6 @@
 //! Runs the main loop, which inspects the nodes, takes one step, and inspects them again.
 
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use epoch_client::Options;
@@ -12,7 +13,7 @@ use crate::cluster::LiveCluster;
 use crate::error::{FormError, Result};
 use crate::nodes::{Courier, Sighting};
 use crate::survey::Survey;
-use crate::{KeyStore, SoleSigner, Worker};
+use crate::{CaKind, KeyStore, SoleSigner, Worker};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How many inspections in a row must end in a refusal before the run reports the refusal. A single
@@ -32,6 +33,12 @@ pub struct Goal {
     pub workers: Vec<Worker>,
     /// Further names for the server certificates.
     pub names: Vec<HostName>,
+    /// The CAs to replace, even if they are not near their end.
+    pub new_cas: Vec<CaKind>,
+    /// Whether all clients trust the new server CA that an earlier run has published.
+    pub clients_have_ca: bool,
+    /// Whether a job repeats the run, so that server certificates can be short-lived.
+    pub is_scheduled: bool,
     /// A new cluster's first operator.
     pub operator: Principal,
     /// The times in a new cluster's trust bundles.
@@ -62,6 +69,8 @@ pub struct Formed {
     pub endpoints: Vec<String>,
     /// The node that must not be stopped yet, if there is one.
     pub sole_signer: Option<SoleSigner>,
+    /// What the operator must still do for the server certificates and their CA.
+    pub tls_duties: Vec<String>,
 }
 
 /// What all steps of a run share.
@@ -69,6 +78,11 @@ pub(crate) struct Run<'a> {
     pub(crate) goal: &'a Goal,
     pub(crate) store: &'a KeyStore,
     pub(crate) courier: Courier,
+    /// For each [`CaKind`], whether the goal asks for a new CA, and the run has not yet made one or
+    /// found one under way.
+    pub(crate) new_ca_unanswered: [AtomicBool; 2],
+    /// The new server CA that the operator says all clients trust, as PEM.
+    pub(crate) confirmed_ca: Option<String>,
     pub(crate) report: &'a (dyn Fn(Event) + Sync),
 }
 
@@ -80,10 +94,22 @@ pub async fn form(
     report: &(dyn Fn(Event) + Sync),
 ) -> Result<Formed> {
     let courier = Courier::new(store.secret().await?)?;
+    let mut confirmed_ca = None;
+    if goal.clients_have_ca {
+        let next = store.ca(CaKind::Server).await?.next();
+        confirmed_ca = next.map(|next| next.own.to_pem());
+        if confirmed_ca.is_none() {
+            let none = "no new server CA is waiting for clients: --new-ca server makes one";
+            report(Event::Warning(none.to_owned()));
+        }
+    }
     let run = Run {
         goal,
         store,
         courier,
+        new_ca_unanswered: [CaKind::Peer, CaKind::Server]
+            .map(|kind| goal.new_cas.contains(&kind).into()),
+        confirmed_ca,
         report,
     };
     let mut obstacle = None;
@@ -135,8 +161,17 @@ impl Run<'_> {
         }
         // Issue the server certificates first, because this command reaches the cluster only over
         // verified TLS. Issuing them needs no quorum.
+        let mut has_issued = false;
         for node in &survey.running {
-            self.certify_server(&survey, &node.seen).await?;
+            has_issued |= self.certify_server(&survey, &node.seen).await?;
+        }
+        if has_issued {
+            return Ok(None);
+        }
+        // A failed renewal must not hold up the repair of the cluster, so it is reported later.
+        let renewed = self.renew_peers(&survey).await;
+        if matches!(renewed, Ok(true)) {
+            return Ok(None);
         }
         let cluster = self.reach(&mut survey).await?;
         if cluster.is_open && !self.goal.workers.is_empty() {
@@ -155,6 +190,14 @@ impl Run<'_> {
         if retired.is_err() && self.drop_lost_keys_by_root(&cluster).await? {
             return Ok(None);
         }
+        // From here on, the running nodes are exactly the members, as a change of CA requires.
+        if survey.silent.is_empty()
+            && (self.replace_peer_ca(&survey, &cluster).await?
+                || self.replace_server_ca(&survey).await?)
+        {
+            return Ok(None);
+        }
+        renewed?;
         admitted?;
         // Report a missing signer before a failed retirement, because without a signer no key can
         // be retired.
@@ -171,13 +214,16 @@ impl Run<'_> {
     ) -> Result<Formed> {
         survey.await_all()?;
         for node in survey.seen() {
-            if let Some(why) = self.readiness(node).await? {
+            if let Some(why) = self.readiness(node).await?
+                && (sole_signer.is_none() || why != epoch_proto::health::AWAITS_SIGNING_KEY)
+            {
                 return Err(FormError::Unfinished(format!(
                     "{} is not ready: {why}",
                     node.address()
                 )));
             }
         }
+        let tls_duties = self.check_expiry(survey, cluster).await?;
         let pin = cluster.pin().await?;
         for worker in &self.goal.workers {
             self.check_worker(survey, &cluster.client, worker).await?;
@@ -190,6 +236,7 @@ impl Run<'_> {
         Ok(Formed {
             pin,
             sole_signer,
+            tls_duties,
             endpoints: survey.seen().map(Sighting::url).collect(),
         })
     }

@@ -1,4 +1,4 @@
-//! Where a cluster's keys are kept: named texts that are created once, and never changed.
+//! Where a cluster's keys are kept: named texts that are created once. Only a CA's are ever changed.
 
 mod folder;
 mod kubernetes;
@@ -57,9 +57,20 @@ impl KeyStore {
         if let Some(existing) = self.read(entry).await? {
             return Ok(existing);
         }
+        self.swap(entry, None, text).await
+    }
+
+    /// Durably stores `text`, if the entry is missing or has the text `old`. Returns the entry's
+    /// text afterwards.
+    pub(crate) async fn swap(
+        &self,
+        entry: &str,
+        old: Option<&str>,
+        text: &str,
+    ) -> Result<String, StoreError> {
         match self {
-            Self::Folder(path) => folder::create(path, entry, text),
-            Self::Kubernetes(secrets) => Ok(secrets.create(entry, text).await?),
+            Self::Folder(path) => folder::swap(path, entry, old, text),
+            Self::Kubernetes(secrets) => Ok(secrets.swap(entry, old, text).await?),
         }
     }
 }

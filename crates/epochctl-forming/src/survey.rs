@@ -5,6 +5,7 @@ use epochd_enrolment::messages::{Candidate, Identity, Standing};
 use epochd_enrolment::{HostName, host_of};
 use futures::future::join_all;
 
+use crate::authorities::CaKind;
 use crate::entries::{PEER_CA, ROOT_KEY};
 use crate::error::{FormError, Refusal, Result};
 use crate::nodes::Sighting;
@@ -57,6 +58,11 @@ impl Survey {
             Some(node) => Err(FormError::Unfinished(node.why.clone())),
             None => Ok(()),
         }
+    }
+
+    /// Refuses if any node's clock disagrees with this machine's.
+    pub(crate) fn check_clocks(&self) -> Result {
+        self.seen().try_for_each(Sighting::check_clock)
     }
 
     fn check_distinct(&self) -> Result {
@@ -137,7 +143,13 @@ impl Run<'_> {
             return Ok(());
         };
         let mut wanted = self.stored_cluster().await?;
-        if wanted.is_none() && !self.store.has(PEER_CA.certificate).await? {
+        // A store that has lost everything may take over nodes that were given its new ticket.
+        let takes_over = self.goal.new_cas.contains(&CaKind::Peer)
+            && survey
+                .running
+                .iter()
+                .all(|node| node.seen.description.is_some());
+        if wanted.is_none() && !takes_over && !self.store.has(PEER_CA.certificate).await? {
             return Err(Refusal::UnknownCluster(first.seen.address()).into());
         }
         for (node, identity) in survey.identities() {

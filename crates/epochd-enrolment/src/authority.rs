@@ -15,7 +15,8 @@ use crate::{Certificate, HostName};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const AUTHORITY_DAYS: u32 = 20 * 365;
-const CERTIFICATE_DAYS: u32 = 10 * 365;
+/// How long a certificate lasts, unless a job renews it.
+pub const CERTIFICATE_DAYS: u32 = 10 * 365;
 /// The subject of a provisional certificate. Clients show it when they refuse the certificate, so
 /// it names the next step.
 pub(crate) const PROVISIONAL_SUBJECT: &str = "epochd node that waits for epochctl cluster form";
@@ -81,12 +82,24 @@ impl TlsKey {
             .self_signed(&self.0)?
             .pem())
     }
+
+    /// Vouches for the successor of this key, whose certificate is `current`. The result has the
+    /// form of a certificate for `next`, and [`Certificate::endorsed_key`] reads it. No verifier
+    /// accepts it in a handshake, because `current` is not a CA's.
+    pub fn endorse(&self, current: &Certificate, next: &Self) -> Result<String, IssueError> {
+        let issuer = Issuer::from_ca_cert_pem(&current.to_pem(), &self.0)?;
+        Ok(params("epochd next key", 1)?
+            .signed_by(&next.0, &issuer)?
+            .pem())
+    }
 }
 
 /// A CA with its private key.
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
+    /// The CA's certificate alone.
+    pub own: Certificate,
     /// The CA's certificate, and any other certificates from the same file.
     pub certificate: String,
 }
@@ -96,9 +109,11 @@ impl Authority {
     /// be the first certificate.
     pub fn new(certificate: String, key: TlsKey) -> Result<Self, IssueError> {
         let own = Certificate::parse_all(&certificate).find(|ca| ca.is_for(&key));
-        let issuer = Issuer::from_ca_cert_pem(&own.ok_or(IssueError::OtherKey)?.to_pem(), key.0)?;
+        let own = own.ok_or(IssueError::OtherKey)?;
+        let issuer = Issuer::from_ca_cert_pem(&own.to_pem(), key.0)?;
         Ok(Self {
             issuer,
+            own,
             certificate,
         })
     }
@@ -119,16 +134,19 @@ impl Authority {
 
     /// A server's certificate.
     pub fn server(&self, names: &BTreeSet<HostName>, key: &TlsKey) -> Result<String, IssueError> {
-        self.sign(&server_params(names)?, &key.0)
+        self.sign(&server_params(names, CERTIFICATE_DAYS)?, &key.0)
     }
 
-    /// Issues a new server certificate for the same key as the server's current certificate.
-    pub fn next_server(
+    /// Issues a server certificate for a node's own key. The CA's certificate follows it, so that
+    /// the node can report when the CA expires.
+    pub fn server_chain(
         &self,
         names: &BTreeSet<HostName>,
-        current: &Certificate,
+        public_key: &str,
+        days: u32,
     ) -> Result<String, IssueError> {
-        self.sign(&server_params(names)?, &current.public_key()?)
+        let key = SubjectPublicKeyInfo::from_pem(public_key)?;
+        Ok(self.sign(&server_params(names, days)?, &key)? + &self.own.to_pem())
     }
 
     /// A client's certificate for the principal `uri`.
@@ -148,8 +166,8 @@ impl Authority {
     }
 }
 
-fn server_params(names: &BTreeSet<HostName>) -> Result<CertificateParams, IssueError> {
-    let mut params = params("epochd", CERTIFICATE_DAYS)?;
+fn server_params(names: &BTreeSet<HostName>, days: u32) -> Result<CertificateParams, IssueError> {
+    let mut params = params("epochd", days)?;
     params.extended_key_usages = vec![ServerAuth];
     for name in names {
         params.subject_alt_names.push(match name {
@@ -192,12 +210,21 @@ mod tests {
         let first = read(&key.provisional_certificate().unwrap());
         let ca = authority();
         let names = HostName::of_server(&["Node-A.:1", "[fd00::1]:1"]).unwrap();
-        let next = read(&ca.next_server(&names, &first).unwrap());
+        let next = read(&ca.server_chain(&names, &first.public_key(), 1).unwrap());
         assert!(first.is_provisional() && !next.is_provisional());
         assert!(next.is_for(&key) && !next.is_for(&TlsKey::generate().unwrap()));
         assert!(next.is_issued_by(&read(&ca.certificate)));
         assert!(!next.is_issued_by(&read(&authority().certificate)));
         assert_eq!(next.names, names);
         assert!(names.contains(&HostName::Dns("node-a".to_owned())));
+    }
+
+    #[test]
+    fn only_the_holder_of_a_certificates_key_endorses_the_next_key() {
+        let [key, next, stranger] = [(); 3].map(|()| TlsKey::generate().unwrap());
+        let current = Certificate::parse(&key.provisional_certificate().unwrap()).unwrap();
+        let by = |key: &TlsKey| current.endorsed_key(&key.endorse(&current, &next).unwrap());
+        assert_eq!(by(&key), Some(next.public()));
+        assert_eq!(by(&stranger), None);
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use rcgen::{PublicKeyData as _, SubjectPublicKeyInfo};
+use rcgen::PublicKeyData as _;
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
@@ -83,7 +83,7 @@ impl FromStr for HostName {
 }
 
 /// A certificate that is well-formed. Nothing in it is verified.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Certificate {
     pem: Pem,
     /// A `SubjectPublicKeyInfo`, as DER.
@@ -91,6 +91,10 @@ pub struct Certificate {
     subject: String,
     /// The host names that the certificate is valid for.
     pub names: BTreeSet<HostName>,
+    /// The URIs that the certificate names.
+    pub uris: Vec<String>,
+    /// When the certificate becomes valid, in seconds since 1970.
+    pub begins_s: u64,
     /// When the certificate expires, in seconds since 1970.
     pub expires_s: u64,
 }
@@ -117,32 +121,39 @@ impl Certificate {
         let names = extension
             .iter()
             .flat_map(|names| &names.value.general_names);
+        let uri = |name: &GeneralName<'_>| match *name {
+            GeneralName::URI(uri) => Some(uri.to_owned()),
+            _ => None,
+        };
+        let [begins_s, expires_s] = [parsed.validity().not_before, parsed.validity().not_after]
+            .map(|time| time.timestamp().try_into().unwrap_or(0));
         Some(Self {
+            uris: names.clone().filter_map(uri).collect(),
             names: names.filter_map(host_name).collect(),
             public_key: parsed.public_key().raw.to_vec(),
             subject: parsed.subject().to_string(),
-            expires_s: parsed
-                .validity()
-                .not_after
-                .timestamp()
-                .try_into()
-                .unwrap_or(0),
+            begins_s,
+            expires_s,
             pem,
         })
     }
 
     /// The certificate as PEM.
     pub fn to_pem(&self) -> String {
-        let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-        pem::encode_config(&pem::Pem::new("CERTIFICATE", &*self.pem.contents), config)
+        encode("CERTIFICATE", &self.pem.contents)
+    }
+
+    /// The seconds from the start of the certificate's validity to its expiry.
+    pub fn lifetime_s(&self) -> u64 {
+        self.expires_s.saturating_sub(self.begins_s)
     }
 
     /// Returns the certificate as PEM, followed by those `intermediates` that lead to one of the
     /// `trusted` CAs. Returns `None` if no such chain exists.
-    pub fn chain_to(self, trusted: &str, intermediates: &str) -> Option<String> {
+    pub fn chain_to(&self, trusted: &str, intermediates: &str) -> Option<String> {
         let mut unused: Vec<_> = Self::parse_all(intermediates).collect();
         let mut chain = self.to_pem();
-        let mut last = self;
+        let mut last = self.clone();
         while !Self::parse_all(trusted).any(|ca| last.is_issued_by(&ca)) {
             last = unused.remove(unused.iter().position(|ca| last.is_issued_by(ca))?);
             chain += &last.to_pem();
@@ -153,6 +164,11 @@ impl Certificate {
     /// Whether a node has made this certificate for itself, to use until it is issued a real one.
     pub fn is_provisional(&self) -> bool {
         self.subject.strip_prefix("CN=") == Some(PROVISIONAL_SUBJECT)
+    }
+
+    /// Whether epochd or epochctl has made this CA, judging by its name.
+    pub fn is_made_by_epochd(&self) -> bool {
+        self.subject.starts_with("CN=epochd ")
     }
 
     /// Whether the key of `ca` has signed this certificate.
@@ -169,9 +185,22 @@ impl Certificate {
         self.public_key == key.0.subject_public_key_info()
     }
 
-    pub(crate) fn public_key(&self) -> Result<SubjectPublicKeyInfo, IssueError> {
-        Ok(SubjectPublicKeyInfo::from_der(&self.public_key)?)
+    /// The certificate's public key, as PEM.
+    pub fn public_key(&self) -> String {
+        encode("PUBLIC KEY", &self.public_key)
     }
+
+    /// Returns the public key in the result of [`TlsKey::endorse`], if this certificate's key has
+    /// made that endorsement.
+    pub fn endorsed_key(&self, endorsement: &str) -> Option<String> {
+        let next = Self::parse(endorsement).ok()?;
+        next.is_issued_by(self).then(|| next.public_key())
+    }
+}
+
+fn encode(label: &str, der: &[u8]) -> String {
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    pem::encode_config(&pem::Pem::new(label, der), config)
 }
 
 fn host_name(name: &GeneralName<'_>) -> Option<HostName> {

@@ -23,7 +23,7 @@ pub mod messages;
 pub mod secrets;
 mod ticket;
 
-pub use self::authority::{Authority, IssueError, TlsKey, peer_uri};
+pub use self::authority::{Authority, CERTIFICATE_DAYS, IssueError, TlsKey, peer_uri};
 pub use self::bundle_times::{BundleTimes, BundleTimesError};
 pub use self::certificate::{Certificate, HostName, host_of};
 pub use self::ticket::{FormingSecret, MessageError, Ticket, TicketError};

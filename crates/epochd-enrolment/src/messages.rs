@@ -110,8 +110,26 @@ pub struct Description {
     /// The server certificate in the node's data folder, as PEM. `None` if the node's settings name
     /// another certificate, or if it serves in plaintext.
     pub server_certificate: Option<String>,
+    /// A new public key for the next server certificate, as PEM. It is valid as long as
+    /// `challenge`. Nodes of the first release offer none.
+    pub next_server_key: Option<String>,
+    /// `None` for a waiting node, and for a node of the first release.
+    pub peer: Option<PeerDescription>,
     /// Whether the node belongs to a cluster.
     pub standing: Standing,
+}
+
+/// What a member uses for TLS between nodes. All texts are PEM.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PeerDescription {
+    /// The node's certificate, with its chain.
+    pub chain: String,
+    /// The CAs that the node trusts.
+    pub cas: Vec<String>,
+    /// A new key for the next certificate, which the current key has
+    /// [endorsed](crate::TlsKey::endorse). So the ticket alone does not get a member's certificate.
+    /// `None` if the node cannot read its current key.
+    pub next_key: Option<String>,
 }
 
 /// Whether a node has a cluster.
@@ -160,8 +178,12 @@ pub struct PublicKeys {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Delivery {
-    /// A certificate for the node's server key, as PEM.
+    /// A certificate for the node's current or next server key, with its chain, as PEM.
     ServerCertificate(String),
+    /// A certificate for a member's next peer key, with its chain, as PEM.
+    PeerCertificate(String),
+    /// The CAs that a member trusts from now on, as PEM.
+    PeerCas(String),
     /// What turns a waiting node into a member.
     Membership {
         /// The certificate for the node's peer key, as PEM.
@@ -212,6 +234,14 @@ mod tests {
             let delivery: Delivery = serde_json::from_str(text).unwrap();
             assert_eq!(serde_json::to_string(&delivery).unwrap(), text);
         }
+    }
+
+    #[test]
+    fn the_description_of_a_released_node_offers_no_new_keys() {
+        let text = r#"{"challenge":"c","server_certificate":null,"standing":{"waiting":
+            {"addresses":["a","b","c"],"keys":{"peer":"p","signing":"s"},"format":4}}}"#;
+        let description: Description = serde_json::from_str(text).unwrap();
+        assert!(description.next_server_key.is_none() && description.peer.is_none());
     }
 
     #[test]

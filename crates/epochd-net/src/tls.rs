@@ -4,14 +4,17 @@
 //!   whose URI names its cluster and node (`name.rs`), and checks the other's (`verify.rs`).
 //!   `trust.rs` checks a new node's CA against the cluster's.
 //! - `client.rs`: on the client and admin listeners, a client certificate is optional.
-//! - `listener.rs` accepts connections, and `connector.rs` dials peers.
+//! - `listener.rs` accepts connections, and `connector.rs` dials peers. `distrust.rs` notices when
+//!   an open connection's certificate is no longer trusted, and `closable.rs` ends the connection.
 //! - `files.rs` reads the certificates, and `reload.rs` picks up new ones without a restart.
 //!   `validity.rs` says when they expire.
 //! - `provision.rs` writes the keys and certificates of new folders. `own_keys.rs` is for a node that
 //!   makes its keys itself, and is given only certificates.
 
 mod client;
+mod closable;
 mod connector;
+mod distrust;
 mod files;
 mod listener;
 mod name;

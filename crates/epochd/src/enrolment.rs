@@ -15,7 +15,7 @@ mod desk;
 mod folder;
 mod waiting;
 
-use epochd_net::tls::own_keys::ServerFiles;
+use epochd_net::tls::own_keys::{self, ServerFiles};
 use epochd_node::bootstrap::BootstrapFile;
 use epochd_store::{FolderLock, RealFs};
 
@@ -38,6 +38,7 @@ pub async fn wait_if_empty(settings: &Settings) -> anyhow::Result<()> {
     let _lock = FolderLock::acquire(&RealFs, data_dir)?;
 
     let changing = folder::lock_for_change(data_dir).await?;
+    own_keys::finish_renewals(data_dir)?;
     if folder::may_wait(data_dir) {
         let folder = WaitingFolder::open(data_dir)?;
         provide_certificate(settings)?;

@@ -70,7 +70,6 @@ impl Server {
         let stop = CancellationToken::new();
         let own = BootstrapFile::stored_addresses(&settings.data_dir)?;
         let tls = ClientTls::open(settings.tls.as_ref(), &settings.data_dir)?;
-        let desk = Desk::of_member(settings, &tls)?;
         let plan_for =
             |own: &Addresses| ListenPlan::new(settings, own, enrolment::interfaces(settings));
         // Check a new folder's settings now, so that a refusal leaves the folder untouched. A
@@ -79,6 +78,7 @@ impl Server {
             plan_for(&own).check_plaintext(false).await?;
         }
         let (foundation, peer_tls) = Foundation::open(&settings.data_dir)?;
+        let desk = Desk::of_member(settings, &tls, &peer_tls)?;
         let node = Node::start(foundation, settings.node_config(), &tasks, &stop).await?;
         // If the caller gives up on the start, the node's tasks must not outlive it.
         let unless_started = stop.clone().drop_guard();
@@ -157,6 +157,7 @@ impl Server {
             server.spawn(epochd_node::backup_schedule::run(
                 Arc::clone(&server.node),
                 backups,
+                settings.data_dir.clone(),
             ));
         }
         server.tasks.close();

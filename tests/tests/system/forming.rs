@@ -1,11 +1,15 @@
 //! This file tests `epochctl cluster form`, and nodes that wait for it.
 
+mod authorities;
 mod deliveries;
 mod hosts;
 mod interrupted;
+mod lost;
 mod mistakes;
 mod older;
 mod signers;
+mod workers;
+mod years;
 
 use std::fs;
 

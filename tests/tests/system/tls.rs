@@ -1,5 +1,6 @@
 //! TLS: which certificates each listener accepts, and how they are replaced.
 
+mod distrust;
 mod joining;
 mod renewal;
 

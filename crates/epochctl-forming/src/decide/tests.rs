@@ -25,6 +25,7 @@ fn survey(listed: &str) -> Survey {
             listed: host.parse().unwrap(),
             is_tls: true,
             description: None,
+            clock_s: None,
         };
         match state {
             "silent" => survey.silent.push(SilentNode {

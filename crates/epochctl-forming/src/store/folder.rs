@@ -21,9 +21,14 @@ pub(super) fn read(folder: &Path, entry: &str) -> Result<Option<String>, StoreEr
     }
 }
 
-pub(super) fn create(folder: &Path, entry: &str, text: &str) -> Result<String, StoreError> {
+pub(super) fn swap(
+    folder: &Path,
+    entry: &str,
+    old: Option<&str>,
+    text: &str,
+) -> Result<String, StoreError> {
     let path = folder.join(entry);
-    let create = || {
+    let swap = || {
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -31,15 +36,32 @@ pub(super) fn create(folder: &Path, entry: &str, text: &str) -> Result<String, S
         let mut file = NamedTempFile::new_in(folder)?;
         file.write_all(text.as_bytes())?;
         file.as_file().sync_all()?;
-        if let Err(failed) = file.persist_noclobber(&path)
-            && failed.error.kind() != ErrorKind::AlreadyExists
-        {
-            return Err(failed.error);
+        match (file.persist_noclobber(&path), old) {
+            (Ok(_created), _) => {}
+            (Err(failed), _) if failed.error.kind() != ErrorKind::AlreadyExists => {
+                return Err(failed.error);
+            }
+            (Err(failed), Some(old)) => replace(folder, &path, old, failed.file)?,
+            (Err(_exists), None) => {}
         }
         File::open(folder)?.sync_all()?;
         read_text(&path)
     };
-    create().map_err(|error| StoreError::File(path.clone(), error))
+    swap().map_err(|error| StoreError::File(path.clone(), error))
+}
+
+/// Puts `new` in the place of the file `path`, if that has the text `old`.
+fn replace(folder: &Path, path: &Path, old: &str, new: NamedTempFile) -> io::Result<()> {
+    let lock = File::open(folder)?;
+    // Go on without the lock if it fails, because NFS cannot lock a folder.
+    drop(lock.lock());
+    if read_text(path)? == old {
+        // The operator may have let clients read the file.
+        new.as_file()
+            .set_permissions(path.metadata()?.permissions())?;
+        new.persist(path)?;
+    }
+    Ok(())
 }
 
 fn read_text(path: &Path) -> io::Result<String> {
@@ -58,12 +80,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_text_of_an_entry_stays() {
+    fn the_text_of_an_entry_stays_unless_the_writer_knows_it() {
         let parent = tempfile::tempdir().unwrap();
         let folder = parent.path().join("keys");
         assert_eq!(read(&folder, "a").unwrap(), None);
         for text in ["first", "second"] {
-            assert_eq!(create(&folder, "a", text).unwrap(), "first");
+            assert_eq!(swap(&folder, "a", None, text).unwrap(), "first");
+        }
+        for text in ["third", "fourth"] {
+            assert_eq!(swap(&folder, "a", Some("first"), text).unwrap(), "third");
         }
         assert_eq!(folder.read_dir().unwrap().count(), 1);
     }

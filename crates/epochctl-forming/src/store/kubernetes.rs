@@ -112,16 +112,22 @@ impl Secrets {
         }
     }
 
-    /// Stores the entry unless it exists. Returns the text that is stored afterwards.
-    pub(super) async fn create(&self, entry: &str, text: &str) -> Result<String, SecretsError> {
+    /// Stores `text`, if the entry is missing or has the text `old`. Returns the text that is stored
+    /// afterwards.
+    pub(super) async fn swap(
+        &self,
+        entry: &str,
+        old: Option<&str>,
+        text: &str,
+    ) -> Result<String, SecretsError> {
         let secret = self.secret_of(entry);
         let data = json!({ entry: STANDARD.encode(text) });
         for _ in 0..CONFLICTS_MAX {
             let write = match self.fetch(&secret).await? {
                 None => self.creation(&secret, &data),
                 Some(object) => match text_in(&object, &secret, entry)? {
-                    Some(stored) => return Ok(stored),
-                    None => self.addition(&secret, &object, &data),
+                    Some(stored) if Some(&*stored) != old => return Ok(stored),
+                    _ => self.addition(&secret, &object, &data),
                 },
             };
             match self.api.send(write).await? {

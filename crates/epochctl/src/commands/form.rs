@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use epoch_core::{Principal, Reason, error_chain};
-use epochctl_forming::{Event, FormError, Goal, KeyStore, Worker};
+use epochctl_forming::{CaKind, Event, FormError, Goal, KeyStore, Worker};
 use epochd_enrolment::messages::ListedNode;
 use epochd_enrolment::{BundleTimes, HostName};
 use serde_json::json;
@@ -26,9 +26,13 @@ pub(crate) enum ClusterCommand {
     /// Make the listed nodes the voters of one cluster, with TLS and permissions.
     ///
     /// The command does only what is missing: it forms the cluster, adds a waiting node, or renews
-    /// server certificates. It can be interrupted and run again, and never forms a second cluster with
+    /// certificates and CAs. It can be interrupted and run again, and never forms a second cluster with
     /// the same keys.
     Form(Box<FormArgs>),
+    /// Restart a StatefulSet's outdated pods, one at a time. The Helm chart runs this in a Job.
+    ///
+    /// A running member stops only once the leader confirms that the cluster tolerates it.
+    RestartPods(super::restart_pods::RestartPodsArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -69,6 +73,18 @@ pub(crate) struct FormArgs {
     /// Repeatable.
     #[arg(long, value_name = "HOST", value_delimiter = ',')]
     name: Vec<HostName>,
+    /// Replace a CA without an outage, and give every node a new key. The peer CA is replaced in one
+    /// run. A new server CA only joins client-ca.pem, until a run with --clients-have-ca.
+    #[arg(long, value_name = "CA", value_delimiter = ',')]
+    new_ca: Vec<CaArg>,
+    /// Confirm that all clients have the client-ca.pem with the new server CA. The nodes switch to
+    /// that CA, and the old one leaves the file.
+    #[arg(long, conflicts_with = "new_ca")]
+    clients_have_ca: bool,
+    /// Say that a job repeats this command. Server certificates then last 2 years instead of 10, as
+    /// Apple's systems require. Implied by --keys kubernetes:NAME.
+    #[arg(long)]
+    scheduled: bool,
     /// The first operator, whose token is stored as operator.token.
     #[arg(long, value_name = "PRINCIPAL", default_value = "ops")]
     operator: Principal,
@@ -79,11 +95,29 @@ pub(crate) struct FormArgs {
     wait: Duration,
 }
 
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum CaArg {
+    /// The CA by which nodes authenticate each other.
+    Peer,
+    /// The CA by which clients verify the nodes.
+    Server,
+}
+
+impl From<CaArg> for CaKind {
+    fn from(arg: CaArg) -> Self {
+        match arg {
+            CaArg::Peer => Self::Peer,
+            CaArg::Server => Self::Server,
+        }
+    }
+}
+
 impl ClusterCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         match self {
             Self::Ticket(args) => args.run(cli).await,
             Self::Form(args) => args.run(cli).await,
+            Self::RestartPods(args) => args.run(cli).await,
         }
     }
 }
@@ -127,6 +161,9 @@ impl FormArgs {
             may_replace: self.replace,
             workers: self.worker,
             names: self.name,
+            new_cas: self.new_ca.into_iter().map(CaKind::from).collect(),
+            clients_have_ca: self.clients_have_ca,
+            is_scheduled: self.scheduled || matches!(store, KeyStore::Kubernetes(_)),
             operator: self.operator,
             times: self.times,
             client: cli.options()?,
@@ -151,10 +188,13 @@ impl FormArgs {
             "pin": formed.pin.to_string(),
             "endpoints": formed.endpoints,
             "sole_signer": formed.sole_signer,
+            "tls_duties": formed.tls_duties,
         });
-        let mut state = match &formed.sole_signer {
-            Some(signer) => format!("degraded: {signer}"),
-            None => "ready".to_owned(),
+        let mut caveats = formed.tls_duties;
+        caveats.extend(formed.sole_signer.map(|signer| signer.to_string()));
+        let mut state = match caveats.is_empty() {
+            true => "ready".to_owned(),
+            false => format!("degraded: {}", caveats.join("; ")),
         };
         if changes.is_empty() {
             state += "; nothing was changed";

@@ -4,15 +4,23 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::Context as _;
+use epoch_proto::raft::TlsValidity;
+use epochd_enrolment::TlsKey;
 use rustls::ServerConfig;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use tokio_util::sync::CancellationToken;
 
 use super::listener::ListenerTls;
 use super::name::uris;
-use super::reload::{Reload, Reloading};
+use super::reload::{Config, Reload, Reloading};
 use super::verify::CallerVerifier;
-use super::{ALPN_H2, ALPN_HTTP1, FOLDER, KeyedChain, TlsError, TlsFiles, server_config};
+use super::{
+    ALPN_H2, ALPN_HTTP1, FOLDER, KeyedChain, TlsError, TlsFiles, distrust, own_keys, server_config,
+    validity,
+};
 use crate::connections::ConnectionHandle;
 
 /// The certificate, key and client CA in [`FOLDER`], which are used if the settings name none.
@@ -30,7 +38,20 @@ pub struct ClientIdentity {
 
 /// How clients connect: over TLS, or in plaintext.
 #[derive(Debug, Clone)]
-pub struct ClientTls(Option<Arc<Reloading<ServerConfig>>>);
+pub struct ClientTls(Option<Arc<Reloading<ClientConfigs>>>);
+
+#[derive(Debug)]
+struct ClientConfigs {
+    server: Arc<ServerConfig>,
+    callers: Arc<dyn ClientCertVerifier>,
+    ca_validity: Option<TlsValidity>,
+}
+
+impl Config for ClientConfigs {
+    fn ca_validity(&self) -> Option<TlsValidity> {
+        self.ca_validity.clone()
+    }
+}
 
 impl ClientTls {
     /// Uses the given files, or else those in the data folder, or else plaintext.
@@ -48,6 +69,12 @@ impl ClientTls {
         self.0.is_none()
     }
 
+    /// Stores a server certificate, which is for the current key or for `next`, and serves it.
+    pub fn renew(&self, chain: &str, next: &TlsKey) -> anyhow::Result<()> {
+        let tls = self.0.as_ref().context("it serves in plaintext")?;
+        tls.change(|files| own_keys::renew(files, chain, next))
+    }
+
     /// Returns the certificates for [`reload_on_change`](super::reload_on_change) to watch.
     pub fn reloadable(&self) -> Option<Arc<dyn Reload>> {
         Some(self.0.clone()?)
@@ -58,7 +85,7 @@ impl ListenerTls for ClientTls {
     type Identity = ClientIdentity;
 
     fn server_config(&self) -> Option<Arc<ServerConfig>> {
-        self.0.as_ref().map(|tls| tls.current())
+        self.0.as_ref().map(|tls| Arc::clone(&tls.current().server))
     }
 
     fn identify(
@@ -71,12 +98,28 @@ impl ListenerTls for ClientTls {
             connection: Arc::clone(connection),
         })
     }
+
+    fn close_on_distrust(&self, chain: &[CertificateDer<'static>], closing: &CancellationToken) {
+        let Some(tls) = &self.0 else { return };
+        distrust::watch(tls, chain, closing, |now, end_entity, intermediates| {
+            let verified =
+                now.callers
+                    .verify_client_cert(end_entity, intermediates, UnixTime::now());
+            verified.map(drop)
+        });
+    }
 }
 
-fn config(files: &TlsFiles, pair: KeyedChain) -> Result<ServerConfig, TlsError> {
-    let verifier = match &files.ca {
+fn config(files: &TlsFiles, pair: KeyedChain) -> Result<ClientConfigs, TlsError> {
+    let callers = match &files.ca {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(ca) => Arc::new(CallerVerifier::new(ca, super::files::roots(ca)?, None)?),
     };
-    server_config(files, pair, verifier, &[ALPN_H2, ALPN_HTTP1])
+    let ca_validity = validity::root_of(&pair.0).and_then(|ca| validity::of("server_ca", ca));
+    let server = server_config(files, pair, Arc::clone(&callers), &[ALPN_H2, ALPN_HTTP1])?;
+    Ok(ClientConfigs {
+        server: Arc::new(server),
+        callers,
+        ca_validity,
+    })
 }

@@ -16,16 +16,18 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 
+use super::closable::Closable;
 use super::peer::PeerTls;
 use super::verify::{dial_name, refusal};
 use crate::connections::Coalescing;
 
-type PeerStream = TokioIo<Coalescing<TlsStream<TcpStream>>>;
+type PeerStream = TokioIo<Coalescing<Closable<TlsStream<TcpStream>>>>;
 
 /// The name resolver. All channels share it and its cache, so that the new connections of an
 /// election do not wait for a slow name server.
@@ -58,7 +60,11 @@ impl PeerConnector {
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(dial_name(self.node)).map_err(io::Error::other)?;
         let connector = TlsConnector::from(self.tls.client_config());
-        let stream = timeout(HANDSHAKE_WITHIN, connector.connect(name, stream)).await??;
+        let stream = timeout(HANDSHAKE_WITHIN, connector.connect(name.clone(), stream)).await??;
+        let closing = CancellationToken::new();
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        self.tls.hang_up_on_distrust(name, chain, &closing);
+        let stream = Closable::new(stream, closing, None);
         Ok(TokioIo::new(Coalescing::new(stream)))
     }
 }

@@ -2,9 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use epoch_core::error_chain;
@@ -13,7 +11,6 @@ use metrics::Counter;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -22,9 +19,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::either::Either;
-use tokio_util::sync::WaitForCancellationFutureOwned;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::server::TcpIncoming;
 
+use super::closable::Closable;
 use super::verify::refusal;
 use crate::connections::{ConnectionGuard, ConnectionHandle, Connections, Evicted};
 
@@ -54,6 +52,9 @@ pub trait ListenerTls: Clone + Send + Sync + 'static {
         certificate: Option<&CertificateDer<'_>>,
         connection: &Arc<ConnectionHandle>,
     ) -> Option<Self::Identity>;
+
+    /// Cancels `closing` once the listener would no longer accept a caller with this chain.
+    fn close_on_distrust(&self, chain: &[CertificateDer<'static>], closing: &CancellationToken);
 }
 
 /// Returns a stream of connections that are ready to be served. Dropping it stops the listener.
@@ -170,11 +171,11 @@ impl<T: ListenerTls> Acceptor<T> {
         };
         let identity = T::identify(chain.and_then(<[_]>::first), &guard.handle);
         let identity = identity.ok_or(HandshakeError::UnknownCaller)?;
-        let connection = AcceptedConnection {
-            stream,
-            closing: Box::pin(guard.handle.closing.clone().cancelled_owned()),
-            _guard: guard,
-        };
+        let closing = guard.handle.closing.clone();
+        if let Some(chain) = chain {
+            self.tls.close_on_distrust(chain, &closing);
+        }
+        let connection = Closable::new(stream, closing, Some(guard));
         Ok((connection, identity))
     }
 
@@ -229,67 +230,8 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-/// A connection. Once the connection must close, reads return end-of-file, and writes no longer
-/// wait.
-#[derive(Debug)]
-pub struct AcceptedConnection {
-    stream: Transport,
-    closing: Pin<Box<WaitForCancellationFutureOwned>>,
-    _guard: ConnectionGuard,
-}
-
-type Transport = Either<TcpStream, Box<TlsStream<TcpStream>>>;
-
-impl AcceptedConnection {
-    /// Polls a write. A closing connection may still write, but fails instead of waiting: a client
-    /// that reads nothing must not keep it open.
-    fn write_unless_closing<T>(
-        &mut self,
-        cx: &mut Context<'_>,
-        write: impl FnOnce(Pin<&mut Transport>, &mut Context<'_>) -> Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
-        let written = write(Pin::new(&mut self.stream), cx);
-        if written.is_pending() && self.closing.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
-        written
-    }
-}
-
-impl AsyncRead for AcceptedConnection {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let connection = self.get_mut();
-        if connection.closing.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Ok(()));
-        }
-        Pin::new(&mut connection.stream).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for AcceptedConnection {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.get_mut()
-            .write_unless_closing(cx, |stream, cx| stream.poll_write(cx, bytes))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut()
-            .write_unless_closing(cx, Transport::poll_flush)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut()
-            .write_unless_closing(cx, Transport::poll_shutdown)
-    }
-}
+/// A connection that is ready to be served.
+pub(super) type AcceptedConnection = Closable<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
 
 #[cfg(test)]
 mod tests {

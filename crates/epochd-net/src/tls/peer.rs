@@ -1,20 +1,27 @@
 //! TLS between nodes: always mutual.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anyhow::Context as _;
+use epoch_proto::raft::TlsValidity;
+use epochd_enrolment::messages::PeerDescription;
+use epochd_enrolment::{Certificate, TlsKey};
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier as _;
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
+use tokio_util::sync::CancellationToken;
 
 use super::listener::ListenerTls;
-use super::reload::{Reload, Reloading};
-use super::trust::{PeerTrust, to_pem};
+use super::reload::{Config, Reload, Reloading};
+use super::trust::{PeerTrust, chains_to, to_pem};
 use super::verify::{CallerVerifier, PeerVerifier, describe, dial_name};
 use super::{
-    ALPN_H2, FOLDER, KeyedChain, PeerName, TlsError, TlsFiles, files, provider, server_config,
+    ALPN_H2, FOLDER, KeyedChain, PeerName, TlsError, TlsFiles, distrust, files, own_keys, provider,
+    server_config, validity, write_private,
 };
 use crate::connections::ConnectionHandle;
 
@@ -27,10 +34,28 @@ pub struct PeerTls(Arc<Reloading<PeerConfigs>>);
 
 #[derive(Debug)]
 struct PeerConfigs {
+    name: PeerName,
+    key_file: PathBuf,
+    chain: Vec<CertificateDer<'static>>,
+    callers: Arc<CallerVerifier>,
+    dialled: Arc<PeerVerifier>,
+    ca_validity: Option<TlsValidity>,
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     cas: Vec<CertificateDer<'static>>,
     trust: PeerTrust,
+}
+
+impl Config for PeerConfigs {
+    fn ca_validity(&self) -> Option<TlsValidity> {
+        self.ca_validity.clone()
+    }
+}
+
+impl PeerConfigs {
+    fn chain_pem(&self) -> String {
+        self.chain.iter().map(to_pem).collect()
+    }
 }
 
 impl PeerTls {
@@ -54,6 +79,65 @@ impl PeerTls {
 
     pub(super) fn client_config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.0.current().client)
+    }
+
+    /// Cancels `closing` once this node would no longer accept `chain` from the peer that it has
+    /// dialled as `server`.
+    pub(super) fn hang_up_on_distrust(
+        &self,
+        server: ServerName<'static>,
+        chain: &[CertificateDer<'static>],
+        closing: &CancellationToken,
+    ) {
+        distrust::watch(
+            &self.0,
+            chain,
+            closing,
+            move |now, end_entity, intermediates| {
+                let verified = now.dialled.verify_server_cert(
+                    end_entity,
+                    intermediates,
+                    &server,
+                    &[],
+                    UnixTime::now(),
+                );
+                verified.map(drop)
+            },
+        );
+    }
+
+    /// Describes the certificates in use, and offers `next` as the key of the next certificate.
+    pub fn describe(&self, next: &TlsKey) -> PeerDescription {
+        let current = self.0.current();
+        let chain = current.chain_pem();
+        let endorse = || {
+            let key = own_keys::read(&current.key_file)?;
+            anyhow::Ok(key.endorse(&Certificate::parse(&chain)?, next)?)
+        };
+        PeerDescription {
+            next_key: endorse().ok(),
+            cas: current.cas.iter().map(to_pem).collect(),
+            chain,
+        }
+    }
+
+    /// Stores a certificate for the key `next`, and uses it for new connections.
+    pub fn renew(&self, chain: &str, next: &TlsKey) -> anyhow::Result<()> {
+        self.0.change(|files| {
+            check(self.0.current().name, chain, &self.cas().concat())
+                .context("its new peer certificate is not valid")?;
+            own_keys::renew(files, chain, next)
+        })
+    }
+
+    /// Stores the CAs that this node trusts, and closes the connections of all other CAs.
+    pub fn trust_only(&self, cas: &str) -> anyhow::Result<()> {
+        self.0.change(|files| {
+            let current = self.0.current();
+            check(current.name, &current.chain_pem(), cas)
+                .context("its own peer certificate is not valid under those CAs")?;
+            write_private(files.ca.as_ref().context("it has no file of CAs")?, cas)
+        })
     }
 
     /// Returns the CAs that this node trusts now, each as PEM.
@@ -88,6 +172,15 @@ impl ListenerTls for PeerTls {
         connection.prove(None);
         Some(name)
     }
+
+    fn close_on_distrust(&self, chain: &[CertificateDer<'static>], closing: &CancellationToken) {
+        distrust::watch(&self.0, chain, closing, |now, end_entity, intermediates| {
+            let verified =
+                now.callers
+                    .verify_client_cert(end_entity, intermediates, UnixTime::now());
+            verified.map(drop)
+        });
+    }
 }
 
 fn configs(
@@ -100,7 +193,7 @@ fn configs(
     // checked here.
     let cas = files::certificates(ca)?;
     let roots = files::roots_of(ca, cas.clone())?;
-    let peers = PeerVerifier::new(name.cluster_id, roots.clone());
+    let peers = Arc::new(PeerVerifier::new(name.cluster_id, roots.clone()));
     would_be_accepted(name, &chain, &peers).map_err(|error| TlsError::Refused {
         path: files.cert.clone(),
         ca: ca.into(),
@@ -110,16 +203,25 @@ fn configs(
         .with_protocol_versions(&[&TLS13])
         .map_err(TlsError::Protocol)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(peers))
+        .with_custom_certificate_verifier(peers.clone())
         .with_client_auth_cert(chain.clone(), key.clone_key())
         .map_err(|source| files.mismatch(source))?;
     client.alpn_protocols = vec![ALPN_H2.to_vec()];
     client.enable_sni = false;
     let callers = Arc::new(CallerVerifier::new(ca, roots, Some(name.cluster_id))?);
+    let own_cas = cas.iter().filter(|ca| chains_to(name, &chain, ca));
+    let ca_validity = own_cas.filter_map(|ca| validity::of("peer_ca", ca));
+    let server = server_config(files, (chain.clone(), key), callers.clone(), &[ALPN_H2])?;
     Ok(PeerConfigs {
+        name,
+        key_file: files.key.clone(),
+        ca_validity: ca_validity.max_by_key(|dates| dates.not_after_s),
         trust: PeerTrust::of(name, &chain, &cas),
+        chain,
+        callers,
+        dialled: peers,
         cas,
-        server: Arc::new(server_config(files, (chain, key), callers, &[ALPN_H2])?),
+        server: Arc::new(server),
         client: Arc::new(client),
     })
 }

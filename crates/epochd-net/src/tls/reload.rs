@@ -15,22 +15,32 @@ use epoch_core::error_chain;
 use epoch_proto::raft::TlsValidity;
 use parking_lot::Mutex;
 use tokio::signal::unix::Signal;
+use tokio::sync::watch;
 
 use super::{KeyedChain, TlsError, TlsFiles, validity};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const NEW_IN_USE: &str = "new certificates: new connections use them";
 
 /// A file's modification time, size and inode.
 type FileStamp = Option<(SystemTime, u64, u64)>;
 
 type ConfigLoader<T> = Box<dyn Fn(&TlsFiles, KeyedChain) -> Result<T, TlsError> + Send + Sync>;
 
+/// What a listener makes of its files.
+pub(super) trait Config: Send + Sync {
+    /// The validity dates of the CA of the listener's own certificate, if that CA is known.
+    fn ca_validity(&self) -> Option<TlsValidity>;
+}
+
 /// A configuration that is built from files, and rebuilt when they change.
 pub(super) struct Reloading<T> {
-    what: &'static str,
+    pub(super) what: &'static str,
     files: TlsFiles,
     load: ConfigLoader<T>,
     current: ArcSwap<T>,
+    /// Signals each change of `current`.
+    reloaded: watch::Sender<()>,
     /// The validity dates of the chain in `current`.
     validity: Mutex<Option<TlsValidity>>,
     /// The files' stamps. They are taken just before each load, so that a write during that load
@@ -58,6 +68,7 @@ impl<T> Reloading<T> {
         Ok(Arc::new(Self {
             what,
             stamps,
+            reloaded: watch::Sender::new(()),
             has_failed: AtomicBool::new(false),
             validity: Mutex::new(validity::of_chain(what, &pair.0)),
             current: ArcSwap::from_pointee(load(&files, pair)?),
@@ -71,6 +82,25 @@ impl<T> Reloading<T> {
         self.current.load_full()
     }
 
+    /// Returns a receiver that is notified of each later change of [`current`](Self::current).
+    pub(super) fn reloads(&self) -> watch::Receiver<()> {
+        self.reloaded.subscribe()
+    }
+
+    /// Changes the files with `write`, and loads them. No other reload sees them half changed.
+    pub(super) fn change(
+        &self,
+        write: impl FnOnce(&TlsFiles) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut loaded = self.stamps.lock();
+        write(&self.files)?;
+        let stamps = stamps(&self.files);
+        self.load_again()?;
+        *loaded = stamps;
+        tracing::info!(what = self.what, "{NEW_IN_USE}");
+        Ok(())
+    }
+
     fn load_again(&self) -> Result<(), TlsError> {
         let pair = self.files.read_pair()?;
         let validity = validity::of_chain(self.what, &pair.0);
@@ -81,6 +111,7 @@ impl<T> Reloading<T> {
         }
         self.current.store(Arc::new(config));
         *in_use = validity;
+        self.reloaded.send_replace(());
         Ok(())
     }
 }
@@ -91,11 +122,12 @@ pub trait Reload: Send + Sync {
     /// keeps the previous configuration.
     fn reload(&self, force: bool);
 
-    /// Returns the validity dates of the certificate chain that is presented on new connections.
-    fn validity(&self) -> Option<TlsValidity>;
+    /// Returns the validity dates of the certificate chain that is presented on new connections,
+    /// and of its CA.
+    fn validity(&self) -> Vec<TlsValidity>;
 }
 
-impl<T: Send + Sync> Reload for Reloading<T> {
+impl<T: Config> Reload for Reloading<T> {
     fn reload(&self, force: bool) {
         let mut loaded = self.stamps.lock();
         let stamps = stamps(&self.files);
@@ -107,12 +139,7 @@ impl<T: Send + Sync> Reload for Reloading<T> {
         let result = self.load_again();
         self.has_failed.store(result.is_err(), Ordering::Relaxed);
         match result {
-            Ok(()) => {
-                tracing::info!(
-                    what = self.what,
-                    "new certificates: new connections use them"
-                );
-            }
+            Ok(()) => tracing::info!(what = self.what, "{NEW_IN_USE}"),
             Err(_as_logged_before) if !is_news => {}
             Err(error) => tracing::error!(
                 what = self.what,
@@ -122,8 +149,11 @@ impl<T: Send + Sync> Reload for Reloading<T> {
         }
     }
 
-    fn validity(&self) -> Option<TlsValidity> {
-        self.validity.lock().clone()
+    fn validity(&self) -> Vec<TlsValidity> {
+        let own = self.validity.lock().clone();
+        own.into_iter()
+            .chain(self.current().ca_validity())
+            .collect()
     }
 }
 
@@ -143,7 +173,7 @@ pub async fn reload_on_change(
     report: impl Fn(Vec<TlsValidity>),
 ) {
     loop {
-        report(all.iter().filter_map(|config| config.validity()).collect());
+        report(all.iter().flat_map(|config| config.validity()).collect());
         let force = tokio::select! {
             () = epochd_consensus::clock::next_tick(POLL_INTERVAL) => false,
             Some(()) = async { hangup.as_mut()?.recv().await } => true,

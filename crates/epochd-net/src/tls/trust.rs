@@ -112,7 +112,11 @@ fn fingerprint(ca: &CertificateDer<'_>) -> Option<String> {
     Some(URL_SAFE_NO_PAD.encode(&hash.finish().as_ref()[..FINGERPRINT_BYTES]))
 }
 
-fn chains_to(name: PeerName, chain: &[CertificateDer<'_>], ca: &CertificateDer<'_>) -> bool {
+pub(super) fn chains_to(
+    name: PeerName,
+    chain: &[CertificateDer<'_>],
+    ca: &CertificateDer<'_>,
+) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add(ca.clone()).is_ok()
         && would_be_accepted(name, chain, &PeerVerifier::new(name.cluster_id, roots)).is_ok()

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
@@ -16,10 +16,10 @@ use epochd_enrolment::messages::{
     Standing,
 };
 use epochd_enrolment::secrets::random_text;
-use epochd_enrolment::{MessageError, Ticket, host_of};
+use epochd_enrolment::{MessageError, Ticket, TlsKey, host_of};
 use epochd_machine::Format;
-use epochd_net::tls::ClientTls;
 use epochd_net::tls::own_keys::ServerFiles;
+use epochd_net::tls::{ClientTls, PeerTls};
 use epochd_node::bootstrap::BootstrapFile;
 use parking_lot::Mutex;
 
@@ -40,7 +40,26 @@ pub(super) enum Stage {
     /// The node is waiting to be enrolled in a cluster. It listens on these client, peer and admin
     /// ports.
     Waiting(Box<WaitingFolder>, [OwnPort; 3]),
-    Enrolled(Identity),
+    Enrolled(Identity, PeerTls),
+}
+
+/// What the node offers for the next delivery. Each delivery uses it up. The keys are only in
+/// memory until they are certified, so no earlier copy of the disk has them.
+#[derive(Debug)]
+struct Offer {
+    challenge: String,
+    server_key: TlsKey,
+    peer_key: TlsKey,
+}
+
+impl Offer {
+    fn generate() -> Result<Self> {
+        Ok(Self {
+            challenge: random_text()?,
+            server_key: TlsKey::generate()?,
+            peer_key: TlsKey::generate()?,
+        })
+    }
 }
 
 /// Answers the requests that are signed with the ticket's secret.
@@ -53,15 +72,18 @@ pub(crate) struct Desk {
     /// The server certificate's files; `None` unless the node serves with the certificate in its
     /// data folder.
     server_files: Option<ServerFiles>,
-    /// The current challenge. Its lock is held during a request, so that only one request runs at a
-    /// time.
-    challenge: Mutex<String>,
+    /// The lock is held during a request, so that only one request runs at a time.
+    offer: Mutex<Offer>,
 }
 
 impl Desk {
     /// Builds the desk of a node that is already a member. Returns `None` if the node has no
     /// ticket.
-    pub(crate) fn of_member(settings: &Settings, tls: &ClientTls) -> Result<Option<Arc<Self>>> {
+    pub(crate) fn of_member(
+        settings: &Settings,
+        tls: &ClientTls,
+        peer_tls: &PeerTls,
+    ) -> Result<Option<Arc<Self>>> {
         let Some(ticket) = &settings.ticket else {
             return Ok(None);
         };
@@ -71,11 +93,12 @@ impl Desk {
             node,
             ..
         } = BootstrapFile::read(&settings.data_dir)?;
-        let stage = Stage::Enrolled(Identity {
+        let identity = Identity {
             cluster_id,
             incarnation,
             node,
-        });
+        };
+        let stage = Stage::Enrolled(identity, peer_tls.clone());
         let desk = Self::new(settings, ticket.read()?, tls, stage)?;
         if let Some(files) = &desk.server_files
             && files.certificate().is_ok_and(|own| own.is_provisional())
@@ -100,7 +123,7 @@ impl Desk {
             stage,
             tls: tls.clone(),
             server_files: is_in_folder.then(|| ServerFiles::of(&settings.data_dir)),
-            challenge: Mutex::new(random_text()?),
+            offer: Mutex::new(Offer::generate()?),
         }))
     }
 
@@ -120,7 +143,7 @@ impl Desk {
     }
 
     fn answer_alone(&self, request: Request) -> Result<Answer> {
-        let mut current = self.challenge.lock();
+        let mut offer = self.offer.lock();
         let is_starting =
             matches!(self.stage, Stage::Waiting(..)) && BootstrapFile::exists(&self.data_dir);
         match request {
@@ -132,22 +155,27 @@ impl Desk {
                     .map(ServerFiles::certificate)
                     .transpose()?;
                 Ok(Answer::Described(Box::new(Description {
-                    challenge: current.clone(),
+                    challenge: offer.challenge.clone(),
+                    next_server_key: Some(offer.server_key.public()),
+                    peer: match &self.stage {
+                        Stage::Enrolled(_, tls) => Some(tls.describe(&offer.peer_key)),
+                        Stage::Waiting(..) => None,
+                    },
                     server_certificate: certificate.map(|own| own.to_pem()),
                     standing: self.standing(listed)?,
                 })))
             }
-            Request::Deliver { challenge, .. } if challenge != *current => Ok(Answer::Stale),
+            Request::Deliver { challenge, .. } if challenge != offer.challenge => Ok(Answer::Stale),
             Request::Deliver { delivery, .. } => {
-                *current = random_text()?;
-                self.store(delivery).map(|()| Answer::Done)
+                let used = std::mem::replace(&mut *offer, Offer::generate()?);
+                self.store(delivery, &used).map(|()| Answer::Done)
             }
         }
     }
 
     fn standing(&self, listed: ListedNode) -> Result<Standing> {
         Ok(match &self.stage {
-            Stage::Enrolled(identity) => Standing::Enrolled(*identity),
+            Stage::Enrolled(identity, _) => Standing::Enrolled(*identity),
             Stage::Waiting(folder, ports) => Standing::Waiting(Candidate {
                 addresses: addresses(listed, ports)?,
                 keys: folder.public_keys(),
@@ -156,17 +184,21 @@ impl Desk {
         })
     }
 
-    fn store(&self, delivery: Delivery) -> Result<()> {
+    fn store(&self, delivery: Delivery, offer: &Offer) -> Result<()> {
         match (delivery, &self.stage) {
-            (Delivery::ServerCertificate(certificate), _) => {
-                let files = self.server_files.as_ref();
-                files
-                    .context("its settings choose its server certificate")?
-                    .replace(&certificate)?;
-                if let Some(tls) = self.tls.reloadable() {
-                    tls.reload(true);
-                }
-                Ok(())
+            (Delivery::ServerCertificate(chain), _) => {
+                ensure!(
+                    self.server_files.is_some(),
+                    "its settings choose its server certificate"
+                );
+                self.tls.renew(&chain, &offer.server_key)
+            }
+            (Delivery::PeerCertificate(chain), Stage::Enrolled(_, tls)) => {
+                tls.renew(&chain, &offer.peer_key)
+            }
+            (Delivery::PeerCas(cas), Stage::Enrolled(_, tls)) => tls.trust_only(&cas),
+            (Delivery::PeerCertificate(_) | Delivery::PeerCas(_), Stage::Waiting(..)) => {
+                bail!("it is no member yet")
             }
             (
                 Delivery::Membership {
@@ -176,7 +208,7 @@ impl Desk {
                 },
                 Stage::Waiting(folder, _),
             ) => folder.enrol(place, &certificate, &peer_cas),
-            (Delivery::Membership { .. }, Stage::Enrolled(_)) => bail!("it is a member already"),
+            (Delivery::Membership { .. }, Stage::Enrolled(..)) => bail!("it is a member already"),
         }
     }
 }

@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the node waits for its connections to end, including the one that carries the answer to
 /// the delivery.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
-const NEXT_STEP: &str = "this node is empty, and waits for `epochctl cluster form`";
+const NEXT_STEP: &str = epoch_proto::health::AWAITS_ENROLMENT;
 const METRICS: &str = "\
 # HELP epochd_waiting 1 while the node is empty, and waits to be enrolled
 # TYPE epochd_waiting gauge
@@ -78,7 +78,9 @@ pub(super) async fn serve(
     tracing::info!(client = %client.local_addr()?, why = NEXT_STEP, "waiting");
 
     let stop = CancellationToken::new();
-    let metrics = Router::new().route("/metrics", get(async || METRICS));
+    let metrics = Router::new()
+        .route("/metrics", get(async || METRICS))
+        .route("/metrics/waiting", get(async || METRICS));
     let watching = async {
         let _stops = stop.drop_guard_ref();
         let reloading =

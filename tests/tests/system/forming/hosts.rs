@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_launcher::LocalCluster;
@@ -17,6 +17,8 @@ pub(super) struct Hosts {
     pub(super) local: Cluster,
     /// The key store, in the cluster's folder.
     keys: &'static str,
+    /// Further variables for each `epochctl`.
+    pub(super) environment: Vec<(&'static str, String)>,
 }
 
 impl Hosts {
@@ -30,7 +32,11 @@ impl Hosts {
     }
 
     pub(super) async fn of(local: Cluster, keys: &'static str) -> Result<Self> {
-        let hosts = Self { local, keys };
+        let hosts = Self {
+            local,
+            keys,
+            environment: Vec::new(),
+        };
         hosts.json("cluster ticket --out host.ticket").await?;
         Ok(hosts)
     }
@@ -72,6 +78,38 @@ impl Hosts {
         self.start_waiting(host).await
     }
 
+    /// Restarts a member, and waits until it is ready, whichever certificate it serves.
+    pub(super) async fn restart(&mut self, host: u64) -> Result<()> {
+        self.local.terminate(host).await?;
+        self.local.start_node(host)?;
+        self.until_ready(host).await
+    }
+
+    pub(super) async fn until_ready(&self, host: u64) -> Result<()> {
+        let [client, ..] = self.local.addresses(host)?;
+        let http = reqwest::Client::builder()
+            .no_proxy()
+            .tls_danger_accept_invalid_certs(true)
+            .build()?;
+        let url = format!("https://{client}/readyz");
+        eventually!(
+            http.get(&url).send().await?.status().is_success(),
+            "{}",
+            self.local.log_tail(host)
+        );
+        Ok(())
+    }
+
+    /// Reads a file, by its path in the cluster's folder.
+    pub(super) fn read(&self, path: impl AsRef<Path>) -> Result<String> {
+        Ok(fs::read_to_string(self.local.path().join(path))?)
+    }
+
+    /// Reads a file in a host's `tls/`.
+    pub(super) fn tls_file(&self, host: u64, name: &str) -> Result<String> {
+        self.read(self.local.folder(host).join("tls").join(name))
+    }
+
     pub(super) fn keys(&self) -> PathBuf {
         self.local.path().join(self.keys)
     }
@@ -105,7 +143,8 @@ impl Hosts {
         command
             .current_dir(self.local.path())
             .env("EPOCHCTL_KEYS", self.keys)
-            .env("EPOCHCTL_OUTPUT", "json");
+            .env("EPOCHCTL_OUTPUT", "json")
+            .envs(self.environment.iter().cloned());
         Ok(command)
     }
 
@@ -135,18 +174,27 @@ impl Hosts {
         output.json()
     }
 
+    /// Calls the cluster as a client, which trusts `clients.pem` if the test has made that file.
     async fn with_token(&self, token: &str, line: &str) -> Result<Value> {
         let keys = self.keys;
-        let ca = self
-            .keys()
-            .join("client-ca.pem")
-            .exists()
-            .then(|| format!("--ca {keys}/client-ca.pem"));
+        let ca = ["clients.pem".to_owned(), format!("{keys}/client-ca.pem")]
+            .into_iter()
+            .find(|file| self.local.path().join(file).exists())
+            .map(|file| format!("--ca {file}"));
         self.json(&format!(
             "{line} --token-file {keys}/{token} {}",
             ca.unwrap_or_default()
         ))
         .await
+    }
+
+    /// Gives the clients a copy of the store's server CAs. From then on they trust only that copy.
+    pub(super) fn give_clients_the_ca(&self) -> Result<()> {
+        let copy = self.local.path().join("clients.pem");
+        Ok(fs::write(
+            copy,
+            self.read(self.keys().join("client-ca.pem"))?,
+        )?)
     }
 
     pub(super) async fn operate(&self, line: &str) -> Result<Value> {

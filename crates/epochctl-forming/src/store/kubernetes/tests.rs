@@ -78,11 +78,30 @@ async fn the_loser_of_a_race_gets_the_winners_text() {
         holding("a", b"theirs"),
     ];
     let mock = answering(answers).await;
-    assert_eq!(mock.secrets.create("a", "ours").await.unwrap(), "theirs");
+    assert_eq!(
+        mock.secrets.swap("a", None, "ours").await.unwrap(),
+        "theirs"
+    );
     let writes = mock.writes.lock().await;
     let patch = json!({ "metadata": { "resourceVersion": "7" }, "data": { "a": "b3Vycw==" } });
     assert_eq!(writes[0].0, Method::POST);
     assert_eq!(writes[1..], [(Method::PATCH, patch)]);
+}
+
+#[tokio::test]
+async fn an_entry_is_replaced_only_while_it_has_the_known_text() {
+    let answers = vec![
+        holding("a", b"old"),
+        (StatusCode::OK, Value::Null),
+        holding("a", b"old"),
+        (StatusCode::CONFLICT, Value::Null),
+        holding("a", b"theirs"),
+    ];
+    let mock = answering(answers).await;
+    for stored in ["ours", "theirs"] {
+        let swapped = mock.secrets.swap("a", Some("old"), "ours").await;
+        assert_eq!(swapped.unwrap(), stored);
+    }
 }
 
 #[tokio::test]
