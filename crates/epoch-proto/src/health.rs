@@ -4,6 +4,7 @@
 //! page, its metrics and `epochctl status` agree, and a status from an older node can be judged
 //! too.
 
+mod backups;
 mod clocks;
 mod expiry;
 mod finding;
@@ -12,6 +13,8 @@ mod nodes;
 mod pace;
 mod records;
 mod space;
+mod stopping;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod tolerance;
@@ -21,6 +24,7 @@ pub use self::expiry::is_due_for_renewal;
 use self::finding::finding;
 pub use self::nodes::{VoterCount, state};
 pub use self::pace::{FLUSH_HANGS_MS, FLUSH_MS_MAX, ROUND_TRIP_MS_MAX, pace};
+pub use self::stopping::may_stop;
 pub use self::tolerance::describe_tolerance;
 use crate::v1::{Finding, Health, StatusResponse};
 
@@ -33,13 +37,18 @@ pub const DEGRADED: &str = "degraded";
 /// The verdict if an acquire through the node fails.
 pub const UNAVAILABLE: &str = "unavailable";
 
+/// Why an empty node that has a ticket is not ready. `epochctl status` recognises this text, also
+/// from older nodes, so it must not change.
+pub const AWAITS_ENROLMENT: &str = "this node is empty, and waits for `epochctl cluster form`";
+/// Why a voter is not ready if it cannot sign certificates, and only one other voter can. Acquires
+/// through it succeed. `epochctl cluster form` recognises this text, and does not wait for the key.
+pub const AWAITS_SIGNING_KEY: &str = "this node has no key that signs certificates yet, and only \
+    one voter has: stop no other node. `epochctl key list` shows when this node's key signs";
+
 /// Judges a node's status. Findings that stop grants come first.
 #[must_use]
 pub fn assess(status: &StatusResponse) -> Health {
-    // Check the clock separately, because nodes of the first release do not report their readiness.
-    let is_poisoned = status.clock.as_ref().is_some_and(|clock| clock.poisoned);
-    let grants = status.leader.is_some() && nodes::takes_acquires(status) && !is_poisoned;
-    let grants = grants && pace::outage(status).is_none();
+    let grants = grants(status);
     let mut findings = Vec::new();
     if !grants {
         findings.push(outage(status));
@@ -49,11 +58,12 @@ pub fn assess(status: &StatusResponse) -> Health {
     findings.extend(tolerance::findings(status).filter(|_| grants));
     findings.extend(pace::findings(status));
     findings.extend(space::findings(status));
+    findings.extend(backups::findings(status));
     findings.extend(clocks::findings(status));
     findings.extend(keys::findings(status));
     findings.extend(expiry::findings(status));
     findings.extend(records::findings(status));
-    findings.extend(tasks_near_limit(status));
+    findings.extend(tasks::findings(status));
     findings.extend(
         status
             .nodes
@@ -98,6 +108,16 @@ pub fn assess(status: &StatusResponse) -> Health {
     }
 }
 
+/// Whether an acquire through the responding node succeeds.
+fn grants(status: &StatusResponse) -> bool {
+    // Check the clock separately, because nodes of the first release do not report their readiness.
+    let is_poisoned = status.clock.as_ref().is_some_and(|clock| clock.poisoned);
+    status.leader.is_some()
+        && nodes::takes_acquires(status)
+        && !is_poisoned
+        && pace::outage(status).is_none()
+}
+
 /// Why nothing is granted.
 fn outage(status: &StatusResponse) -> Finding {
     let known = nodes::outage(status).or_else(|| clocks::outage(status));
@@ -125,17 +145,5 @@ fn rollback(status: &StatusResponse) -> Option<Finding> {
         "rolled_back",
         format!("the cluster's disks were rolled back: {evidence}"),
         "check recent sessions, records and permission changes, and find the cause",
-    ))
-}
-
-fn tasks_near_limit(status: &StatusResponse) -> Option<Finding> {
-    let percent = status.tasks_percent.filter(|percent| *percent >= 90)?;
-    Some(finding(
-        "tasks_near_limit",
-        format!(
-            "retried tasks take {percent} % of their limit; at the limit the oldest are forgotten \
-             early, and their lower attempts are no longer refused"
-        ),
-        "find out why so many jobs are retried, or lower `--task-retention` on every node",
     ))
 }

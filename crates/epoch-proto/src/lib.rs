@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | Messages and services | `generated/` has [`v1`] and [`raft`]. `cargo run -p epochd-codegen` writes it from the repository's protos. |
 //! | Errors | `status.rs` maps reasons to gRPC and HTTP codes. |
-//! | Health | `health.rs` turns a status into the verdict and findings of the node's page, its metrics and `epochctl status`. The findings (`health/finding.rs`) are about members (`health/nodes.rs`), slow disks and links (`health/pace.rs`), clocks (`health/clocks.rs`), signing keys (`health/keys.rs`), the room for records (`health/records.rs`), the room on disks (`health/space.rs`), and certificates and tokens that expire (`health/expiry.rs`). `health/tolerance.rs` counts the tolerated failures. |
+//! | Health | `health.rs` turns a status into the verdict and findings of the node's page, its metrics and `epochctl status`. The findings (`health/finding.rs`) are about members (`health/nodes.rs`), slow disks and links (`health/pace.rs`), clocks (`health/clocks.rs`), signing keys (`health/keys.rs`), the room for records (`health/records.rs`) and for tasks (`health/tasks.rs`), the room on disks (`health/space.rs`), backups (`health/backups.rs`), and certificates and tokens that expire (`health/expiry.rs`). `health/tolerance.rs` counts the tolerated failures, and `health/stopping.rs` decides whether one node may stop. |
 //! | Calls | `batch.rs` lists the RPCs that may be batched. `cluster_name.rs` is the header that names a cluster. `unary.rs` calls an RPC with encoded bytes, and `codec.rs` has the codecs. |
 //! | Values in JSON and settings | Durations (`duration.rs`), sizes (`size.rs`), bytes (`base64url.rs`), and quoted numbers and `null` (`json.rs`). |
 //!

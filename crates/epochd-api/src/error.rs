@@ -191,9 +191,11 @@ impl From<CheckError> for ApiError {
 impl From<Unready> for ApiError {
     fn from(unready: Unready) -> Self {
         match unready {
-            Unready::Behind | Unready::Unlinked(_) | Unready::Learner(_) | Unready::Removed => {
-                Self::verbatim(unready.reason(), unready.to_string())
-            }
+            Unready::Behind
+            | Unready::Unlinked(_)
+            | Unready::Learner(_)
+            | Unready::AwaitsKey
+            | Unready::Removed => Self::verbatim(unready.reason(), unready.to_string()),
             _ => Self::new(unready.reason(), unready),
         }
     }

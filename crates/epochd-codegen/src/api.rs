@@ -72,6 +72,7 @@ pub(crate) fn generate(sources: &Path, out: &Path) -> Result<()> {
         "Node.cannot_reach",
         "Node.disks",
         "StatusResponse.records_near_limit",
+        "StatusResponse.tasks_near_limit",
     ] {
         builder = builder.field_attribute(
             format!("epochd.v1.{list}"),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use epoch_core::NodeId;
-use epoch_proto::raft::{Disk, DiskSpace, HistoryFinding, LostPeriod, TlsValidity};
+use epoch_proto::raft::{Disk, DiskSpace, HistoryFinding, LostPeriod, OverdueBackup, TlsValidity};
 use epochd_machine::{Format, Leadership, Readable};
 
 use crate::timing::FLUSH_HANGS_AFTER;
@@ -229,6 +229,22 @@ impl Consensus {
             _ if node == self.identity.me => reports.disks.clone(),
             Some(answer) if is_reachable => answer.disks.clone(),
             _ => Vec::new(),
+        }
+    }
+
+    /// Sets whether this node reports its newest scheduled backup as too old.
+    pub fn set_overdue_backup(&self, overdue: Option<OverdueBackup>) {
+        self.peers.reports.lock().overdue_backup = overdue;
+    }
+
+    /// Returns the report of this node, or of a reachable peer, that its newest backup is too old.
+    pub fn overdue_backup(&self, node: NodeId) -> Option<OverdueBackup> {
+        let is_reachable = self.is_reachable(node);
+        let reports = self.peers.reports.lock();
+        match reports.last_answer(node) {
+            _ if node == self.identity.me => reports.overdue_backup,
+            Some(answer) if is_reachable => answer.overdue_backup,
+            _ => None,
         }
     }
 

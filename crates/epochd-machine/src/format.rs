@@ -34,7 +34,7 @@ impl Format {
     pub const FOURTH: Self = Self(4);
     /// In format 5, request ids order a grant's [record writes](crate::commands::WriteRecord). If a
     /// record's lifetime ends while its scope is held, a reissue of that grant keeps the record
-    /// too.
+    /// too. Each principal has [a limit on its retried tasks](crate::State::task_limit).
     pub const FIFTH: Self = Self(5);
     /// The highest format that this version reads.
     pub const NEWEST: Self = Self::FIFTH;

@@ -194,6 +194,15 @@ pub enum CommandError {
         "this attempt has {TASK_SESSIONS_MAX} sessions already; let its grants share a session"
     )]
     TaskSessionLimit,
+    /// The principal has as many retried tasks as it may.
+    #[error(
+        "the principal has reached its limit of {tasks_max} retried tasks; wait until older ones are \
+         forgotten, or have an operator raise it with `epochctl permission limits --tasks`"
+    )]
+    PrincipalTaskLimit {
+        /// The principal's limit.
+        tasks_max: usize,
+    },
     /// This log entry has already ended the maximum number of sessions of replaced attempts.
     #[error("too many sessions of lower attempts are being ended at once")]
     ReplacementLimit,
@@ -473,9 +482,10 @@ impl CommandError {
             Self::EpochExhausted => Reason::EpochExhausted,
             Self::ClockUntrusted => Reason::ClockUntrusted,
             Self::ClockPoisoned => Reason::ClockPoisoned,
-            Self::SessionLimit | Self::TaskSessionLimit | Self::PrincipalSessionLimit => {
-                Reason::SessionLimit
-            }
+            Self::SessionLimit
+            | Self::TaskSessionLimit
+            | Self::PrincipalSessionLimit
+            | Self::PrincipalTaskLimit { .. } => Reason::SessionLimit,
             Self::GrantLimit | Self::PrincipalGrantLimit => Reason::GrantLimit,
             Self::KeyLimit | Self::BundleLimit | Self::OfferLimit | Self::NodeLimit => {
                 Reason::KeyLimit

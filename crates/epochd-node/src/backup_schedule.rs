@@ -9,13 +9,16 @@
 //! nothing else waits for them. A hanging mount therefore blocks neither requests nor the node's
 //! shutdown.
 
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
+use epoch_proto::raft::OverdueBackup;
 use epoch_proto::v1::StatusRequest;
+use epochd_consensus::{StoredSnapshot, clock};
 use epochd_store::{AddBackupError, BackupFolder, RealFs};
 use tonic::Request;
 
@@ -38,15 +41,21 @@ const TURN: Duration = Duration::from_secs(30);
 /// The number of distinct turns. Further members share the last turn, so that it still falls within
 /// the interval.
 const TURNS_MAX: usize = 8;
+/// The status reports a backup as overdue once the newest has been older than two intervals for this
+/// long, as the alert in alerts.yml does. So a node has time for its first backup after a start or a
+/// restore. After a failed backup, the status does not wait.
+const OVERDUE_AFTER: Duration = Duration::from_secs(600);
 
 /// Writes the backups, and keeps their metrics. Never returns.
-pub async fn run(node: Arc<Node>, settings: BackupSettings) {
+pub async fn run(node: Arc<Node>, settings: BackupSettings, data_dir: PathBuf) {
     let incarnation = node.bootstrap.incarnation;
     let schedule = Schedule {
         folder: BackupFolder::new(RealFs::shared(), &settings.dir, incarnation, node.id),
         node,
         settings,
+        data_dir,
         newest_s: AtomicU64::default(),
+        has_failed: AtomicBool::default(),
     };
     let space = disk_space::watch(&schedule.node, "backup", &schedule.settings.dir);
     tokio::join!(schedule.report_age(), schedule.keep(), space);
@@ -56,19 +65,33 @@ struct Schedule {
     node: Arc<Node>,
     settings: BackupSettings,
     folder: BackupFolder,
+    data_dir: PathBuf,
     /// The time of the newest backup at the last check, in seconds since 1970; 0 if there was none.
     newest_s: AtomicU64,
+    /// Whether a backup has failed since the last success.
+    has_failed: AtomicBool,
 }
 
 impl Schedule {
-    /// Keeps the metric of the newest backup's age current. It runs separately from the writing, so
-    /// that the age keeps rising while the disk hangs.
+    /// Keeps the newest backup's age current in the metrics and the status. It runs separately from
+    /// the writing, so that the age keeps rising while the disk hangs.
     async fn report_age(&self) {
         let metrics = &self.node.metrics;
         metrics.backup_interval.set(self.settings.interval);
+        let mut was_recent_at = clock::boot();
         loop {
-            let age_s = self.now_s().saturating_sub(self.newest_s.load(Relaxed));
+            let newest_s = self.newest_s.load(Relaxed);
+            let age_s = self.now_s().saturating_sub(newest_s);
             metrics.backup_age.set(Duration::from_secs(age_s));
+            let is_old = age_s > 2 * self.settings.interval.as_secs();
+            if !is_old {
+                was_recent_at = clock::boot();
+            }
+            let has_waited = clock::boot().saturating_sub(was_recent_at) >= OVERDUE_AFTER;
+            let is_overdue = is_old && (has_waited || self.has_failed.load(Relaxed));
+            let age_s = (newest_s > 0).then_some(age_s);
+            let overdue = is_overdue.then_some(OverdueBackup { age_s });
+            self.node.consensus.set_overdue_backup(overdue);
             tokio::time::sleep(self.scaled(Duration::from_secs(1))).await;
         }
     }
@@ -81,7 +104,10 @@ impl Schedule {
             let not_current = result.as_ref().err();
             let not_current = not_current.and_then(|error| error.downcast_ref::<NotCurrent>());
             let pause = match (&result, not_current) {
-                (Ok(()), _) => LOOK_AFTER,
+                (Ok(()), _) => {
+                    self.has_failed.store(false, Relaxed);
+                    LOOK_AFTER
+                }
                 (Err(_), Some(why)) => {
                     if was_current {
                         tracing::info!(%why, "a backup is due, and waits until this node is current");
@@ -89,6 +115,7 @@ impl Schedule {
                     CATCH_UP_AFTER
                 }
                 (Err(error), None) => {
+                    self.has_failed.store(true, Relaxed);
                     self.node.metrics.backups_failed.increment(1);
                     let error = format!("{error:#}");
                     tracing::error!(%dir, error, "a backup failed: check the folder's space and permissions");
@@ -112,6 +139,7 @@ impl Schedule {
         // Catch up first, so that the backup has everything that was acknowledged before `now_s`.
         self.node.catch_up(Request::new(StatusRequest {})).await?;
         let snapshot = self.node.consensus.backup().await?;
+        self.check_room(snapshot.clone(), now_s).await?;
         let adding = self.on_disk(move |folder| folder.add(snapshot.chunks()?, now_s, since_s));
         let added = adding.await?;
         if matches!(added, Err(AddBackupError::Damaged(_))) {
@@ -125,6 +153,27 @@ impl Schedule {
         let keep = self.settings.keep;
         let pruned = self.on_disk(move |folder| folder.prune(keep, now_s));
         pruned.await?.context("old backups cannot be deleted")
+    }
+
+    /// Fails if the backup would fill the node's data disk, because the node would then exit.
+    async fn check_room(&self, snapshot: StoredSnapshot, now_s: u64) -> anyhow::Result<()> {
+        let BackupSettings { dir, keep, .. } = self.settings.clone();
+        let data_dir = self.data_dir.clone();
+        let checking = self.on_disk(move |folder| {
+            let bytes = snapshot.chunks()?.total_bytes();
+            let would_fill = || disk_space::would_fill_data_disk(&dir, &data_dir, bytes);
+            if would_fill() {
+                // This makes room if the operator has lowered `keep`.
+                folder.prune(keep, now_s)?;
+                ensure!(
+                    !would_fill(),
+                    "it would leave too little room on the data disk: free some space, lower \
+                     --backup-keep, or mount another disk at the backup folder"
+                );
+            }
+            Ok(())
+        });
+        checking.await?
     }
 
     /// How long after an interval's start this node's turn comes.

@@ -23,7 +23,7 @@
 //! | Operation | `monitoring/status.rs`, `monitoring/readiness.rs`, `monitoring/clock_status.rs` | The node's view of the cluster; the readiness check; the state of the clocks. |
 //! | | `monitoring/metrics.rs`, `monitoring/traces.rs` | The table of metrics; OTLP traces. |
 //! | | `moves.rs` | Recording the addresses of nodes that were moved while stopped. |
-//! | | `monitoring/record_room.rs`, `monitoring/disk_space.rs`, `monitoring/expiring_tokens.rs` | How full the limits on records and the disks are; which tokens expire soon. |
+//! | | `monitoring/record_room.rs`, `monitoring/task_room.rs`, `monitoring/disk_space.rs`, `monitoring/expiring_tokens.rs` | How full the limits on records and tasks, and the disks, are; which tokens expire soon. |
 //! | | `backup_schedule.rs`, `detached.rs` | Scheduled backups; threads for a mount that may hang. |
 //! | Tests | `planted.rs`, `bounds.rs` | The planted bugs of test builds; bounds that are tiny in tests. |
 //!

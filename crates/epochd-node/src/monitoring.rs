@@ -7,4 +7,5 @@ pub(crate) mod metrics;
 pub(crate) mod readiness;
 mod record_room;
 pub(crate) mod status;
+mod task_room;
 pub mod traces;

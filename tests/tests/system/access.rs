@@ -6,6 +6,7 @@ mod every_call;
 mod record_limits;
 mod removed_token;
 mod streams;
+mod task_limits;
 mod tasks;
 
 use std::time::Duration;

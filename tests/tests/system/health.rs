@@ -2,6 +2,7 @@
 
 mod readiness;
 mod rolling;
+mod stopping;
 mod warnings;
 
 use anyhow::{Result, ensure};

@@ -430,17 +430,20 @@ impl Client {
     /// Replaces all limits of a principal.
     ///
     /// # Errors
-    /// `UNIMPLEMENTED` if an older node set them without `record_bytes`.
+    /// `UNIMPLEMENTED` if an older node set them without `record_bytes` or `tasks`.
     pub async fn set_limits(
         &self,
         request: v1::SetLimitsRequest,
     ) -> Result<v1::SetLimitsResponse, Error> {
-        let record_bytes = request.limits.and_then(|limits| limits.record_bytes);
+        let limits = request.limits.unwrap_or_default();
         let answer = self.send(Repeatable, &request).await?;
-        match answer.record_bytes == record_bytes {
-            true => Ok(answer),
-            false => Err(ignored_option("set the limits without the one on records")),
+        if answer.record_bytes != limits.record_bytes {
+            return Err(ignored_option("set the limits without the one on records"));
         }
+        if answer.tasks != limits.tasks {
+            return Err(ignored_option("set the limits without the one on tasks"));
+        }
+        Ok(answer)
     }
 
     /// Adds an identity rule, or replaces the one of that name.

@@ -489,6 +489,15 @@ pub struct PingResponse {
     /// The voters that the node cannot reach. Older nodes leave this field out.
     #[prost(message, optional, tag = "31")]
     pub unreached: ::core::option::Option<Unreached>,
+    /// Set if the node's newest scheduled backup is too old. This is shown to operators.
+    #[prost(message, optional, tag = "32")]
+    pub overdue_backup: ::core::option::Option<OverdueBackup>,
+}
+/// The field is that of OverdueBackup in the public API.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OverdueBackup {
+    #[prost(uint64, optional, tag = "1")]
+    pub age_s: ::core::option::Option<u64>,
 }
 /// The voters that do not answer a node's pings, or whose disks are lost.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1579,7 +1579,8 @@ pub struct StatusResponse {
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub tasks_percent: ::core::option::Option<u32>,
     /// True if the node is not ready, but acquires through it still succeed. That is so if it is only
-    /// behind, waits for a link to another voter, or is a learner. Otherwise absent.
+    /// behind, waits for a link to another voter, is a learner, or cannot sign while only one voter
+    /// can. Otherwise absent.
     #[prost(bool, optional, tag = "20")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub forwards: ::core::option::Option<bool>,
@@ -1588,6 +1589,35 @@ pub struct StatusResponse {
     #[serde(alias = "expiringTokens")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expiring_tokens: ::core::option::Option<ExpiringTokens>,
+    /// The principals' limits on remembered tasks that are reached or nearly reached. Only the 8
+    /// fullest are listed. Empty before format 5.
+    #[prost(message, repeated, tag = "22")]
+    #[serde(alias = "tasksNearLimit")]
+    #[serde(deserialize_with = "crate::json::nullable")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tasks_near_limit: ::prost::alloc::vec::Vec<TaskUsage>,
+}
+/// The retried tasks of one owner, and their limit.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskUsage {
+    /// Who owns the tasks: principal, or anonymous (callers without a credential).
+    #[prost(string, tag = "1")]
+    #[serde(deserialize_with = "crate::json::nullable")]
+    pub of: ::prost::alloc::string::String,
+    /// The principal that owns the tasks. Only operators and that principal see this field.
+    #[prost(string, optional, tag = "2")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub principal: ::core::option::Option<::prost::alloc::string::String>,
+    /// The tasks whose highest attempt is above 1, and that are running or remembered.
+    #[prost(uint32, tag = "3")]
+    #[serde(deserialize_with = "crate::json::number")]
+    pub tasks: u32,
+    #[prost(uint32, tag = "4")]
+    #[serde(alias = "tasksMax")]
+    #[serde(deserialize_with = "crate::json::number")]
+    pub tasks_max: u32,
 }
 /// The bearer tokens that expire soon, and have no replacement yet.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -1828,6 +1858,22 @@ pub struct Node {
     #[serde(deserialize_with = "crate::json::nullable")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cannot_reach: ::prost::alloc::vec::Vec<u64>,
+    /// Set only if the node has a backup schedule, and reports that its newest backup is too old.
+    #[prost(message, optional, tag = "23")]
+    #[serde(alias = "overdueBackup")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overdue_backup: ::core::option::Option<OverdueBackup>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OverdueBackup {
+    /// The age of the newest backup in the node's backup folder. Absent if the node finds none there.
+    #[prost(uint64, optional, tag = "1")]
+    #[serde(alias = "ageS")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::json::optional_number")]
+    pub age_s: ::core::option::Option<u64>,
 }
 /// The free space on the file system of a node's data folder or backup folder.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -2366,6 +2412,11 @@ pub struct Principal {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub record_bytes: ::core::option::Option<u64>,
+    /// The number of the principal's retried tasks, if it has any. Absent before format 5.
+    #[prost(uint32, optional, tag = "6")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::json::optional_number")]
+    pub tasks: ::core::option::Option<u32>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -2413,6 +2464,12 @@ pub struct Limits {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub record_bytes: ::core::option::Option<u64>,
+    /// The limit on the principal's retried tasks, running or remembered. If it is absent, the limit
+    /// is half of the room that other principals are not using. Needs format 5.
+    #[prost(uint32, optional, tag = "6")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::json::optional_number")]
+    pub tasks: ::core::option::Option<u32>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -2487,6 +2544,11 @@ pub struct SetLimitsResponse {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub record_bytes: ::core::option::Option<u64>,
+    /// Repeats the request's limit on tasks, for the same reason.
+    #[prost(uint32, optional, tag = "2")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::json::optional_number")]
+    pub tasks: ::core::option::Option<u32>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -3,6 +3,8 @@
 use super::finding::finding;
 use crate::v1::{Finding, Node, StatusResponse};
 
+const RESTORE: &str = "restore a backup: `epochd restore --help`";
+
 /// Returns a node's state. A node of the first release does not report states in its status. But it
 /// does report the formats of each peer that it reaches, so a peer with formats counts as up.
 #[must_use]
@@ -39,7 +41,7 @@ impl VoterCount {
     }
 }
 
-fn is_voter(node: &Node) -> bool {
+pub(super) fn is_voter(node: &Node) -> bool {
     node.role != "learner"
 }
 
@@ -69,19 +71,31 @@ pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
             format!("ask another node, and {}", replace(status.node)),
         ));
     }
-    lacks_majority(status).then(|| {
-        let down = voters(status).filter(|node| state(node) == "unheard");
-        let down = down.map(|node| format!("node {} ({})", node.id, node.peer));
-        let action = match down.collect::<Vec<_>>().join(" and ").as_str() {
-            "" => "restore a backup: `epochd restore --help`".to_owned(),
-            down => format!(
-                "start {down}, or check the network; if they run, ask them whether this node was \
-                 removed"
-            ),
-        };
-        let problem = "a majority of the voters is down or out of reach";
-        finding("no_majority", problem, action)
-    })
+    lacks_majority(status).then(|| no_majority(status))
+}
+
+fn no_majority(status: &StatusResponse) -> Finding {
+    let intact = voters(status).filter(|node| state(node) != "lost");
+    if intact.count() * 2 <= voters(status).count() {
+        return finding(
+            "no_majority",
+            "too many voters have lost their disks, so no majority is left",
+            format!("unless their data folders can be mounted again, {RESTORE}"),
+        );
+    }
+    let down = voters(status).filter(|node| state(node) == "unheard");
+    let down: Vec<_> = down
+        .map(|node| format!("node {} ({})", node.id, node.peer))
+        .collect();
+    finding(
+        "no_majority",
+        "a majority of the voters is down or out of reach",
+        format!(
+            "start {}, or check the network; if they run, ask them whether this node was removed; \
+             if their disks are lost, {RESTORE}",
+            down.join(" and ")
+        ),
+    )
 }
 
 /// Returns one finding for each member that is not up, unless [`outage`] already reports that
@@ -92,8 +106,10 @@ pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
         // about them.
         return Vec::new();
     }
+    // Without a majority no node can be replaced, so a lost one gets no advice of its own either.
     let is_covered = |node: &Node| {
-        lacks_majority(status) && is_voter(node) && matches!(state(node), "unheard" | "empty")
+        let is_absent = matches!(state(node), "unheard" | "empty" | "lost");
+        lacks_majority(status) && is_voter(node) && is_absent
     };
     let others = status.nodes.iter().filter(|node| !is_covered(node));
     let connections = status.nodes.iter().filter_map(connections_of);

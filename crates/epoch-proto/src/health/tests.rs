@@ -69,8 +69,14 @@ fn without_a_majority_the_nodes_are_blamed_once_and_the_clocks_not_at_all() {
     let health = assess(&status);
     assert_eq!((&*health.verdict, health.findings.len()), (UNAVAILABLE, 1));
     let action = "start node 2 (host-2:7610) and node 3 (host-3:7610), or check the network; \
-                  if they run, ask them whether this node was removed";
+                  if they run, ask them whether this node was removed; if their disks are lost, \
+                  restore a backup: `epochd restore --help`";
     assert_eq!(health.findings[0].action, action);
+    for node in &mut status.nodes[1..] {
+        node.state = "lost".to_owned();
+    }
+    let [restore] = <[_; 1]>::try_from(assess(&status).findings).unwrap();
+    assert!(restore.action.starts_with("unless their data folders"));
     status.nodes[0].state = "lost".to_owned();
     assert_eq!(judged(|healthy| *healthy = status), "unavailable node_lost");
 }
@@ -315,6 +321,106 @@ fn tasks_are_a_finding_before_any_is_evicted() {
     }
 }
 
+/// Returns the status of the leader, node 1, with one node for each word of `states`.
+fn cluster(states: &str) -> StatusResponse {
+    let node = |(id, state): (u64, &str)| {
+        let mut node = Node {
+            id,
+            ..healthy().nodes.remove(0)
+        };
+        match state {
+            "learner" => node.role = state.to_owned(),
+            "hung" => node.flush_us = Some(10_000_000),
+            "far" => node.round_trip_us = Some(600_000),
+            "cut-from-2" => node.cannot_reach = vec![2],
+            "no-new-link-to-2" => node.cannot_connect = vec![2],
+            "no-key" => {
+                node.cannot_sign = true;
+                node.keys_unwritable = true;
+            }
+            "new-key" => node.key_too_new = Some(true),
+            "signs-not" => node.cannot_sign = true,
+            "no-state" => {
+                node.state.clear();
+                node.formats = Some(FormatRange::default());
+            }
+            _ => node.state = state.to_owned(),
+        }
+        node
+    };
+    StatusResponse {
+        leader: Some(1),
+        nodes: (1..).zip(states.split(' ')).map(node).collect(),
+        ..healthy()
+    }
+}
+
+fn stoppable(status: &StatusResponse) -> Vec<u64> {
+    (1..=6)
+        .filter(|node| may_stop(status, *node).is_ok())
+        .collect()
+}
+
+#[test]
+fn a_node_may_stop_if_the_others_can_store_and_sign_a_grant() {
+    for (states, nodes) in [
+        ("up", &[][..]),
+        ("up up learner", &[3]),
+        ("up up up", &[1, 2, 3]),
+        ("up up unheard", &[3]),
+        ("up behind lost", &[3]),
+        ("up up behind", &[3]),
+        ("up up stalled", &[3]),
+        ("up up hung", &[3]),
+        ("up up far", &[3]),
+        ("up up cut-from-2", &[2, 3]),
+        ("up up no-new-link-to-2", &[1, 3]),
+        ("up new-key new-key", &[2, 3]),
+        ("up signs-not no-key", &[2, 3]),
+        ("new-key up new-key new-key behind", &[1, 3, 4, 5]),
+        ("up up up up unheard", &[1, 2, 3, 4, 5]),
+        ("up up up unheard unheard", &[4, 5]),
+        ("up unheard unheard", &[]),
+        ("hung up up up up", &[]),
+        ("no-state no-state no-state", &[]),
+    ] {
+        assert_eq!(stoppable(&cluster(states)), nodes, "{states}");
+    }
+    assert_eq!(
+        may_stop(&cluster("up up unheard"), 2).unwrap_err(),
+        "no majority would be left without node 2: node 3 does not answer"
+    );
+}
+
+#[test]
+fn no_node_may_stop_on_a_doubtful_view() {
+    let doubts: [fn(&mut StatusResponse); 4] = [
+        |status| status.leader = None,
+        |status| status.not_ready = Some("the leader is stuck".to_owned()),
+        |status| clock(status).standing = "disagrees".to_owned(),
+        // Only this follower may be cut off from node 3, which the leader needs.
+        |status| {
+            status.nodes[0].state = "behind".to_owned();
+            status.nodes[2].state = "unheard".to_owned();
+            status.nodes[1].cannot_sign = true;
+        },
+    ];
+    for doubt in doubts {
+        let mut status = healthy();
+        doubt(&mut status);
+        assert_eq!(stoppable(&status), [0; 0], "{status:?}");
+    }
+}
+
+#[test]
+fn an_overdue_backup_and_a_principals_tasks_are_findings() {
+    let overdue = Some(crate::v1::OverdueBackup { age_s: None });
+    let found = judged(|status| status.nodes[2].overdue_backup = overdue);
+    assert_eq!(found, "degraded backup_too_old");
+    let found = judged(|status| status.tasks_near_limit = vec![crate::v1::TaskUsage::default()]);
+    assert_eq!(found, "degraded tasks_near_limit");
+}
+
 #[test]
 fn only_voters_that_are_up_add_to_the_tolerated_failures() {
     for (states, verdict, tolerated) in [
@@ -336,30 +442,7 @@ fn only_voters_that_are_up_add_to_the_tolerated_failures() {
         ("up up cut-from-2 cut-from-2 up", DEGRADED, 1),
         ("hung up up up up", UNAVAILABLE, 0),
     ] {
-        let node = |(id, state): (u64, &str)| {
-            let mut node = Node {
-                id,
-                ..healthy().nodes.remove(0)
-            };
-            match state {
-                "learner" => node.role = state.to_owned(),
-                "hung" => node.flush_us = Some(10_000_000),
-                "far" => node.round_trip_us = Some(600_000),
-                "cut-from-2" => node.cannot_reach = vec![2],
-                "no-key" => {
-                    node.cannot_sign = true;
-                    node.keys_unwritable = true;
-                }
-                "new-key" => node.key_too_new = Some(true),
-                _ => node.state = state.to_owned(),
-            }
-            node
-        };
-        let health = assess(&StatusResponse {
-            leader: Some(1),
-            nodes: (1..).zip(states.split(' ')).map(node).collect(),
-            ..healthy()
-        });
+        let health = assess(&cluster(states));
         assert_eq!(health.verdict, verdict, "{states}");
         assert_eq!(health.tolerated_failures, Some(tolerated), "{states}");
     }

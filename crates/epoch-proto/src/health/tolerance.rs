@@ -32,7 +32,7 @@ pub(super) fn failures(status: &StatusResponse) -> u32 {
 
 /// Repeatedly removes the node with the most broken links, until all remaining nodes reach each
 /// other.
-fn linked(mut nodes: Vec<&Node>) -> Vec<&Node> {
+pub(super) fn linked(mut nodes: Vec<&Node>) -> Vec<&Node> {
     loop {
         let broken_links = nodes.iter().map(|node| {
             let apart = nodes.iter().filter(|other| {
@@ -50,13 +50,13 @@ fn linked(mut nodes: Vec<&Node>) -> Vec<&Node> {
 /// Whether a voter counts when computing how many failures the cluster tolerates. A voter with too
 /// long a round trip does not count: it stores entries, but its vote in an election arrives too
 /// late.
-fn is_working(node: &&Node) -> bool {
+pub(super) fn is_working(node: &&Node) -> bool {
     state(node) == "up"
         && node.flush_us < Some(FLUSH_HANGS_MS * 1_000)
         && node.round_trip_us <= Some(ROUND_TRIP_MS_MAX * 1_000)
 }
 
-fn has_usable_key(node: &&Node) -> bool {
+pub(super) fn has_usable_key(node: &&Node) -> bool {
     // The cluster learns that a node has lost its key only after that node has stored a new key.
     let is_missing = node.key_missing || node.cannot_sign && node.keys_unwritable;
     !is_missing && !node.key_too_new()

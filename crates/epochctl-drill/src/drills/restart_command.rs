@@ -2,7 +2,8 @@
 //!
 //! The command may return before the node goes down, or long after the node is back. So the next
 //! node is restarted only after this one has a new process, and all nodes have kept up with the
-//! leader's log for a while. A node that merely lags or pauses has not restarted.
+//! leader's log for a while. A node that merely lags or pauses has not restarted. Before each
+//! restart, the cluster must also confirm that it tolerates it.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use epoch_client::{Client, v1};
+use epoch_proto::health::may_stop;
 use tokio::process::Command;
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
@@ -26,6 +28,8 @@ const POLLS_STEADY: usize = 8;
 const RESTART_WITHIN: Duration = Duration::from_secs(600);
 /// How long after the command's end the old process may still answer.
 const STOP_WITHIN: Duration = Duration::from_secs(60);
+/// How long the cluster may take to confirm that it tolerates a restart. An election fits into this.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
 /// The restart command is never killed, so it can still stop a node this long after the drill has
 /// ended.
 pub(super) const OUTLASTS_DRILL: Duration = RESTART_WITHIN.saturating_add(STOP_WITHIN);
@@ -70,6 +74,29 @@ async fn steady(client: &Client) -> Result<Processes> {
     processes
         .collect::<Option<_>>()
         .context("the leader's version does not report processes")
+}
+
+/// Fails unless the cluster confirms that grants go on without `node`.
+async fn check_may_stop(client: &Client, node: u64) -> Result<()> {
+    let begun = epoch_clock::boot();
+    loop {
+        let status = client.status().await.map_err(|error| error.to_string());
+        match status.and_then(|status| may_stop(&status, node)) {
+            Ok(()) => return Ok(()),
+            Err(why) if epoch_clock::since(begun) >= CONFIRM_WITHIN => {
+                bail!("it was not restarted, because {why}: see `epochctl status`")
+            }
+            Err(_passing) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+async fn expect_may_stop(run: &Run, node: u64) -> Result<()> {
+    let tolerated = check_may_stop(run.client(), node).await;
+    run.log.expect(
+        format!("the cluster tolerates a restart of node {node}"),
+        tolerated,
+    )
 }
 
 /// Waits until `node` has a new process. Fails if any other node has a new process.
@@ -156,8 +183,13 @@ pub(super) async fn each_node(run: &mut Run, cluster: &RunningCluster) -> Result
     let mut processes = run
         .log
         .expect("all nodes are in step", steady(run.client()).await)?;
+    // Ask about every node first, so that the drill does not have to give up half-way.
+    for member in &members {
+        expect_may_stop(run, member.id).await?;
+    }
     for member in members {
         let id = member.id;
+        expect_may_stop(run, id).await?;
         run.confirm_lock().await?;
         run.log
             .fault(format!("the restart command runs for {} {id}", member.role));

@@ -3,12 +3,14 @@
 mod removal;
 mod status;
 mod view;
+mod wiped;
 
 use epoch_proto::v1;
 
 use self::removal::Removal;
 pub(crate) use self::removal::blame_removed_node;
 pub(crate) use self::status::status;
+pub(crate) use self::view::{best_view, view_at};
 use crate::args::Globals;
 use crate::exit::CliResult;
 use crate::output::{pairs, remark, remark_if_unknown, table};
@@ -46,7 +48,7 @@ pub(crate) enum VersionCommand {
     ///
     /// Format 2 raises the limit of grants from 4 to 8 million. Format 3 adds the verb `metrics`.
     /// Format 4 ends a large session piece by piece, so that it delays no other session. Format 5
-    /// orders the record writes of a grant.
+    /// orders the record writes of a grant, and limits each principal's retried tasks.
     Raise {
         /// Raise the format step by step, up to this format.
         #[arg(long, value_name = "FORMAT", value_parser = clap::value_parser!(u32).range(1..=255))]

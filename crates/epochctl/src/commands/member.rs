@@ -1,5 +1,7 @@
 //! `member`: lists and changes the cluster's nodes.
 
+mod ok_to_stop;
+
 use std::time::Duration;
 
 use epoch_client::Client;
@@ -21,6 +23,13 @@ const ADVICE_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) enum MemberCommand {
     /// List the nodes, with their roles and how far behind the leader each is.
     List,
+    /// Ask whether grants go on if a node stops now. Exits with 0 only if the cluster confirms that,
+    /// so run it before each restart.
+    ///
+    /// The other voters must have a majority that is up, has caught up and is linked, and one of them
+    /// must sign certificates. A learner may stop, and so may a node that the leader reports as down.
+    /// The answer reserves nothing: restart one node at a time.
+    OkToStop(ok_to_stop::OkToStopArgs),
     /// Assign a new node its id, and print its token for `epochd join`. The node is a learner until it
     /// is promoted.
     Add {
@@ -89,6 +98,7 @@ impl MemberCommand {
                 let answer = client.members().await?;
                 return cli.printer.result(&answer, || members_table(&answer));
             }
+            Self::OkToStop(args) => return args.run(cli).await,
             Self::Add { addresses } => return add(cli, client, addresses).await.map(drop),
             Self::Update { node, addresses } => return update(cli, client, node, addresses).await,
             Self::Promote { node } => {

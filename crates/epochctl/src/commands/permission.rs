@@ -77,8 +77,12 @@ pub(crate) struct LimitsArgs {
     /// other principals leave.
     #[arg(long, value_name = "SIZE", group = "limit", value_parser = size)]
     record_bytes: Option<u64>,
+    /// The most retried tasks that the cluster runs or remembers for the principal. Default: half of
+    /// the room that the other principals leave.
+    #[arg(long, value_name = "NUMBER", group = "limit")]
+    tasks: Option<u32>,
     /// Remove all limits.
-    #[arg(long, group = "limit", conflicts_with_all = ["sessions", "grants", "waits", "rate", "record_bytes"])]
+    #[arg(long, group = "limit", conflicts_with_all = ["sessions", "grants", "waits", "rate", "record_bytes", "tasks"])]
     none: bool,
 }
 
@@ -141,6 +145,7 @@ impl PermissionCommand {
                     waits: args.waits,
                     requests_per_second: args.rate,
                     record_bytes: args.record_bytes,
+                    tasks: args.tasks,
                 };
                 let request = v1::SetLimitsRequest {
                     principal: args.of.principal.into(),
@@ -192,6 +197,7 @@ fn principals_table(principals: &[v1::Principal]) -> String {
                 ("grants", limits.grants),
                 ("waits", limits.waits),
                 ("requests a second", limits.requests_per_second),
+                ("tasks", limits.tasks),
             ];
             let each = each.map(|(unit, limit)| Some(format!("{} {unit}", limit?)));
             let records = limits
@@ -205,6 +211,9 @@ fn principals_table(principals: &[v1::Principal]) -> String {
         }
         if let Some(bytes) = principal.record_bytes {
             add("records", rough_size(bytes), String::new());
+        }
+        if let Some(tasks) = principal.tasks {
+            add("tasks", format!("{tasks} retried"), String::new());
         }
     }
     aligned(rows)
@@ -239,6 +248,7 @@ mod tests {
                 ..v1::Limits::default()
             }),
             record_bytes: Some(1_536),
+            tasks: Some(3),
         };
         assert_eq!(
             principals_table(&[principal]),
@@ -247,7 +257,8 @@ mod tests {
              app        permission  a/…                               acquire,read\n\
              app        token       t1                                until 2023-11-14T22:13:20.000Z\n\
              app        limits      2 sessions, 50 requests a second\n\
-             app        records     1.5 KiB"
+             app        records     1.5 KiB\n\
+             app        tasks       3 retried"
         );
         assert!(principals_table(&[]).starts_with("no permissions"));
     }

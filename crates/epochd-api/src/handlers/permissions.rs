@@ -143,6 +143,17 @@ impl Api {
             )
             .await?;
         }
+        let tasks = request.limits.and_then(|limits| limits.tasks);
+        if tasks.is_some() {
+            self.require_format_here(
+                rpcs::SET_LIMITS,
+                AccessTarget::Nothing,
+                Format::FIFTH,
+                "tasks",
+                "a limit on tasks",
+            )
+            .await?;
+        }
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::SET_LIMITS, AccessTarget::Nothing)?;
         let limits = limits_of(request.limits.as_ref(), self.node.state.read().format());
@@ -152,7 +163,10 @@ impl Api {
             limits,
         };
         self.operate(command).await?;
-        Ok(v1::SetLimitsResponse { record_bytes })
+        Ok(v1::SetLimitsResponse {
+            record_bytes,
+            tasks,
+        })
     }
 
     /// Lists one page of principals, each with its permissions, tokens and limits.
@@ -183,7 +197,7 @@ impl Api {
 }
 
 /// Converts the limits in a request to the state machine's type. A proposal may use only the fields of
-/// the cluster's current `format`, so the caller must have checked that `format` allows `record_bytes`.
+/// the cluster's current `format`, so the caller must have checked that `format` allows those fields.
 fn limits_of(limits: Option<&v1::Limits>, format: Format) -> Limits {
     let Some(limits) = limits.filter(|limits| **limits != v1::Limits::default()) else {
         return Limits::default();
@@ -194,6 +208,7 @@ fn limits_of(limits: Option<&v1::Limits>, format: Format) -> Limits {
         waits: limits.waits,
         requests_per_second: limits.requests_per_second,
         record_bytes: limits.record_bytes,
+        tasks: limits.tasks,
         drill: limits_marker(format),
     }
 }
@@ -209,6 +224,8 @@ pub(crate) fn permission_messages(state: &State, principal: &Principal) -> Vec<v
 fn principal_message(state: &State, principal: &Principal) -> v1::Principal {
     let limits = state.limits(principal);
     let record_bytes = state.record_usage(&Some(principal.clone())).bytes as u64;
+    let tasks = state.retried_tasks(&Some(principal.clone()));
+    let has_tasks = tasks > 0 && state.format() >= Format::FIFTH;
     v1::Principal {
         principal: principal.to_string(),
         permissions: permission_messages(state, principal),
@@ -226,8 +243,10 @@ fn principal_message(state: &State, principal: &Principal) -> v1::Principal {
             waits: limits.waits,
             requests_per_second: limits.requests_per_second,
             record_bytes: limits.record_bytes,
+            tasks: limits.tasks,
         }),
         record_bytes: (record_bytes > 0).then_some(record_bytes),
+        tasks: u32::try_from(tasks).ok().filter(|_| has_tasks),
     }
 }
 

@@ -208,6 +208,7 @@ impl Consensus {
             version: Some(crate::status::VERSION.to_owned()),
             history_findings: reports.history_findings.clone(),
             disks: reports.disks.clone(),
+            overdue_backup: reports.overdue_backup,
             lost_periods: reports.lost_periods.clone(),
             addresses: Some(self.address_news_for(from)),
             last_log_id: last_log_id.map_err(internal)?,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use epoch_core::NodeId;
 use epoch_proto::raft::{
-    DiskSpace, HistoryFinding, Introduction, LostPeriod, PingResponse, TlsValidity,
+    DiskSpace, HistoryFinding, Introduction, LostPeriod, OverdueBackup, PingResponse, TlsValidity,
 };
 use epochd_machine::Readable;
 use parking_lot::{Mutex, MutexGuard};
@@ -29,6 +29,8 @@ pub(crate) struct KnownReports {
     pub(crate) tls_certificates: Vec<TlsValidity>,
     /// The free space on this node's disks.
     pub(crate) disks: Vec<DiskSpace>,
+    /// Set while this node's newest scheduled backup is too old.
+    pub(crate) overdue_backup: Option<OverdueBackup>,
     /// What is wrong with this node's history.
     pub(crate) history_findings: Vec<HistoryFinding>,
     /// The rollbacks of the cluster that this node knows of.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use epoch_core::{Holder, OpenId, Principal, SessionId};
+use epoch_core::{AttemptNumber, Holder, OpenId, Principal, SessionId};
 
 use crate::{
     Applying, AttemptTerms, CommandError, CommandKind, CommandResult, Format, Outcome,
@@ -103,7 +103,7 @@ impl Open {
     }
 
     /// Refuses an attempt below the task's highest. For an attempt above it, ends the sessions of
-    /// the earlier attempt.
+    /// the earlier attempt. A task's first retry needs a place among the remembered tasks.
     fn begin_attempt(
         &self,
         cx: &mut Applying<'_>,
@@ -111,9 +111,15 @@ impl Open {
     ) -> Result<(), CommandError> {
         let principal = self.principal.as_ref();
         let task = TaskKey::new(principal, &attempt.task);
-        let highest = cx.state.highest_attempt(&task).unwrap_or(attempt.number);
+        let highest = cx
+            .state
+            .highest_attempt(&task)
+            .unwrap_or(AttemptNumber::FIRST);
         if highest > attempt.number {
             return Err(CommandError::AttemptReplaced { highest });
+        }
+        if highest == AttemptNumber::FIRST && attempt.number > highest {
+            cx.state.check_room_for_task(&task.principal)?;
         }
         let running: Vec<_> = cx.state.sessions_of_task(&task).collect();
         if highest < attempt.number && !running.is_empty() {

@@ -54,8 +54,11 @@ impl CommandKind for SetLimits {
         let records = limits
             .record_bytes
             .map_or(String::new(), |n| format!(", record bytes {n}"));
+        let tasks = limits
+            .tasks
+            .map_or(String::new(), |n| format!(", tasks {n}"));
         let target = format!(
-            "sessions {sessions}, grants {grants}, waits {waits}, requests/s {rate}{records} \
+            "sessions {sessions}, grants {grants}, waits {waits}, requests/s {rate}{records}{tasks} \
              for {principal}"
         );
         cx.operate(by, AuditAction::LimitsSet, &target, |cx| {

@@ -23,6 +23,8 @@ pub struct Limits {
     pub requests_per_second: Option<u32>,
     /// The most bytes of records. If it is `None`, the limit is that of [`State::record_limit`].
     pub record_bytes: Option<u64>,
+    /// The most retried tasks. If it is `None`, the limit is that of [`State::task_limit`].
+    pub tasks: Option<u32>,
     /// The field that [`Format::DRILL`] adds. It limits nothing.
     pub drill: Option<u32>,
 }
@@ -60,6 +62,7 @@ impl RowKind for Limits {
             waits: self.waits,
             requests_per_second: self.requests_per_second,
             record_bytes: self.record_bytes,
+            tasks: self.tasks,
             drill: self.drill,
         }
     }
@@ -71,6 +74,7 @@ impl RowKind for Limits {
             waits: row.waits,
             requests_per_second: row.requests_per_second,
             record_bytes: row.record_bytes,
+            tasks: row.tasks,
             drill: row.drill,
         };
         Ok((field!(row.principal), limits))
@@ -92,10 +96,13 @@ impl RowKind for Limits {
             limit.into_iter().fold(&mut *hasher, RowHasher::u32);
         }
         // Hash these fields without presence flags, so that the rows of earlier formats keep their
-        // hash. The two fields cannot be confused, because they differ in length.
+        // hash. The fields cannot be confused, because each choice of them has its own length.
         self.record_bytes
             .into_iter()
             .fold(&mut *hasher, RowHasher::u64);
+        if let Some(tasks) = self.tasks {
+            hasher.bytes(&[5]).u32(tasks);
+        }
         self.drill.into_iter().fold(hasher, RowHasher::u32);
     }
 
@@ -108,7 +115,10 @@ impl RowKind for Limits {
 
     fn format(&self) -> Format {
         let of_records = Format::FOURTH.if_used(self.record_bytes.is_some());
-        of_records.max(Format::DRILL.if_used(self.drill.is_some()))
+        let of_tasks = Format::FIFTH.if_used(self.tasks.is_some());
+        of_records
+            .max(of_tasks)
+            .max(Format::DRILL.if_used(self.drill.is_some()))
     }
 }
 
@@ -172,6 +182,22 @@ pub(crate) mod tests {
             "01e016acf93bba4ec94b94b6dfcbd5ca",
         );
         AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
+    }
+
+    #[test]
+    fn a_limit_on_tasks_is_stored_only_from_the_fifth_format_on() {
+        let limits = Limits {
+            tasks: Some(1),
+            ..Limits::default()
+        };
+        let row = AnyRow::Limits(principal("a"), limits);
+        assert_row(
+            &row,
+            "42050a01614001",
+            "060361",
+            "f69c92a042cc7c8f3a9bb99ee12408b2",
+        );
+        AnyRow::decode(&row.encode(), Format::FOURTH).unwrap_err();
     }
 
     #[test]

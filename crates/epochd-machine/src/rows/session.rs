@@ -257,6 +257,8 @@ pub(crate) struct SessionIndex {
     by_task: OrdSet<(TaskKey, bool, SessionKey)>,
     /// Each principal's usage. A principal without sessions has no entry.
     pub(crate) usage: OrdMap<Principal, Usage>,
+    /// How many tasks have live sessions of an attempt above 1.
+    pub(crate) retried_tasks: crate::TaskCounts,
 }
 
 impl SessionIndex {
@@ -266,6 +268,22 @@ impl SessionIndex {
             .iter_from(move |(task, has_ended, _)| (task, *has_ended) >= wanted)
             .take_while(move |(task, has_ended, _)| (task, *has_ended) == wanted)
             .map(|(.., session)| *session)
+    }
+
+    /// Counts a retried task in or out, if `session` is its only live session. `by_task` must not
+    /// contain that session.
+    fn count_task(
+        &mut self,
+        task: &TaskKey,
+        session: &SessionState,
+        operation: fn(usize, usize) -> usize,
+    ) {
+        let is_retry = session
+            .attempt_terms()
+            .is_some_and(|terms| terms.number > AttemptNumber::FIRST);
+        if is_retry && session.ending.is_none() && self.of_task(task, false).next().is_none() {
+            self.retried_tasks.count(&task.principal, operation);
+        }
     }
 
     /// Adds a session to its principal's usage, or subtracts it. No count comes near 2^32.
@@ -288,6 +306,7 @@ impl TableIndex<SessionState> for SessionIndex {
     fn add(&mut self, key: &SessionKey, row: &SessionState) {
         self.count(row, u32::saturating_add);
         if let Some(task) = row.task() {
+            self.count_task(&task, row, usize::saturating_add);
             self.by_task.insert((task, row.ending.is_some(), *key));
         }
         if row.ending.is_some() {
@@ -302,7 +321,9 @@ impl TableIndex<SessionState> for SessionIndex {
     fn remove(&mut self, key: &SessionKey, row: &SessionState) {
         self.count(row, u32::saturating_sub);
         if let Some(task) = row.task() {
-            self.by_task.remove(&(task, row.ending.is_some(), *key));
+            self.by_task
+                .remove(&(task.clone(), row.ending.is_some(), *key));
+            self.count_task(&task, row, usize::saturating_sub);
         }
         if row.ending.is_some() {
             return self.ending.remove(&(row.owned.size(), *key));

@@ -8,16 +8,18 @@
 //! Attempt 1 leaves no row, because there is no lower attempt to refuse. So most jobs leave nothing
 //! behind.
 
+mod room;
+
 use epoch_core::{AttemptNumber, Principal};
 
-use crate::map::{OrdMap, OrdSet};
+pub(crate) use self::room::TaskCounts;
+pub use self::room::tasks_max;
+use crate::map::OrdSet;
 use crate::{
     AttemptTerms, DecodeError, Format, LoadError, Loader, RowHasher, RowKind, State, Stored as _,
     TableIndex, TaskKey, field, proto,
 };
 
-/// The maximum number of remembered tasks. It bounds memory.
-pub const TASKS_MAX: usize = if cfg!(test) { 4 } else { 2_000_000 };
 /// The maximum number of live sessions of one task. It bounds the work of replacing them.
 pub const TASK_SESSIONS_MAX: usize = if cfg!(test) { 3 } else { 4_096 };
 
@@ -69,7 +71,8 @@ impl RowKind for TaskRow {
 
     fn load(self, key: TaskKey, loader: &mut Loader) -> Result<(), LoadError> {
         let state = &mut loader.state;
-        LoadError::unless(state.rows.tasks.len() < TASKS_MAX, "too many tasks")?;
+        let has_room = state.rows.tasks.len() < tasks_max(Format::NEWEST);
+        LoadError::unless(has_room, "too many tasks")?;
         let is_idle = state.sessions_of_task(&key).next().is_none();
         LoadError::unless(is_idle, "a task has both a row and a live session")?;
         state.rows.tasks.put_new(key, self)
@@ -89,18 +92,18 @@ pub(crate) struct TaskIndex {
     /// Each principal's rows, by the end of their retention.
     by_owner: OrdSet<(Owner, u64, [u8; 16])>,
     /// How many rows each principal has.
-    counts: OrdMap<Owner, usize>,
+    counts: TaskCounts,
     /// The principals, ordered by their number of rows.
     by_count: OrdSet<(usize, Owner)>,
 }
 
 impl TaskIndex {
     fn count(&mut self, owner: &Owner, operation: fn(usize, usize) -> usize) {
-        let before = self.counts.remove(owner).unwrap_or(0);
+        let before = self.counts.of(owner);
+        self.counts.count(owner, operation);
         self.by_count.remove(&(before, owner.clone()));
         let after = operation(before, 1);
         if after > 0 {
-            self.counts.insert(owner.clone(), after);
             self.by_count.insert((after, owner.clone()));
         }
     }
@@ -159,7 +162,8 @@ impl State {
     }
 
     /// Remembers the number of an attempt that has no session any more. Returns whether another
-    /// task had to be evicted for it before the end of that task's retention.
+    /// task had to be evicted for it before the end of that task's retention. That happens only
+    /// before format 5, where nothing has reserved the row's place.
     pub(crate) fn remember_attempt(&mut self, task: TaskKey, attempt: &AttemptTerms) -> bool {
         if attempt.number == AttemptNumber::FIRST {
             return false;
@@ -169,8 +173,9 @@ impl State {
             kept_until_ms: self.now_ms.saturating_add(attempt.retention.ms()),
         };
         self.forget_old_tasks(1);
+        let tasks_max = tasks_max(self.format());
         let tasks = &mut self.rows.tasks;
-        let is_full = tasks.len() >= TASKS_MAX && !tasks.contains_key(&task);
+        let is_full = tasks.len() >= tasks_max && !tasks.contains_key(&task);
         if is_full && let Some(oldest) = tasks.index.next_to_evict() {
             tasks.remove(&oldest);
         }

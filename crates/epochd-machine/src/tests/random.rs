@@ -529,6 +529,7 @@ fn operator_command(random: &mut Random) -> Command {
                     waits: limit(),
                     requests_per_second: limit(),
                     record_bytes: None,
+                    tasks: None,
                     drill: None,
                 },
             })

@@ -32,7 +32,7 @@ fn all_refusals() -> BTreeSet<String> {
         EpochExhausted EpochUnknown FirstOperator FormatNotNext GrantLimit IntentReused KeyLimit
         KeyUnknown LastKey LastOperator LimitsLimit LockDelayed NodeLimit NodeUnknown NotTheHolder
         OfferInvalid OfferLimit OpenIdReused PermissionDenied PermissionLimit PrincipalGrantLimit
-        PrincipalRecordLimit
+        PrincipalRecordLimit PrincipalTaskLimit
         PrincipalSessionLimit PrincipalWaitLimit QueueFull RecordLimit RequestIdReused
         RequestIdTooOld RequestIdsOver RevisionMismatch ScopeHeld SessionExpired SessionLimit
         StatementInvalid StatementOlder Superseded TargetExpired TargetIsSelf TokenLimit

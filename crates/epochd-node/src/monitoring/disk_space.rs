@@ -62,6 +62,23 @@ pub(crate) async fn watch(node: &Node, disk: &'static str, folder: &Path) {
     }
 }
 
+/// Whether a backup of `backup_bytes` in `folder` would take room that the node needs to keep
+/// running, because it shares the disk of `data_dir`. This call blocks.
+pub(crate) fn would_fill_data_disk(folder: &Path, data_dir: &Path, backup_bytes: u64) -> bool {
+    let device = |path: &Path| Some(rustix::fs::stat(path).ok()?.st_dev);
+    // The backup folder is created with the first backup.
+    let is_shared = folder.ancestors().find_map(device) == device(data_dir);
+    let capacity = Capacity::of(data_dir).filter(|_| is_shared);
+    capacity.is_some_and(|capacity| !has_room_for_backup(capacity, backup_bytes))
+}
+
+/// Whether a backup leaves half of the disk's reserve, and room for two snapshots. With a small
+/// state, the status therefore reports the disk as nearly full before backups stop.
+fn has_room_for_backup(capacity: Capacity, backup_bytes: u64) -> bool {
+    let needed = wanted_bytes(capacity.total_bytes, backup_bytes.saturating_mul(2)) / 2;
+    capacity.free_bytes.saturating_sub(backup_bytes) >= needed
+}
+
 /// Returns how much free space a disk should have. A new snapshot or backup is written before the
 /// old one is deleted. The result has room for two of them, so that the warning comes while the
 /// next one still fits.
@@ -73,6 +90,29 @@ fn wanted_bytes(total_bytes: u64, snapshot_bytes: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backup_leaves_the_node_room_for_its_log_and_snapshots() {
+        for (free_mib, backup_mib, has_room) in [
+            (1_100, 1, true),
+            (1_000, 1, false),
+            (3_000, 1_000, true),
+            (2_900, 1_000, false),
+        ] {
+            let capacity = Capacity {
+                free_bytes: free_mib << 20,
+                total_bytes: 100 << 30,
+            };
+            assert_eq!(has_room_for_backup(capacity, backup_mib << 20), has_room);
+        }
+    }
+
+    #[test]
+    fn only_a_backup_on_the_data_disk_is_held_back() {
+        let data = Path::new(env!("CARGO_MANIFEST_DIR"));
+        assert!(would_fill_data_disk(&data.join("missing"), data, u64::MAX));
+        assert!(!would_fill_data_disk(Path::new("/dev"), data, u64::MAX));
+    }
 
     #[test]
     fn the_wanted_room_grows_with_a_small_disk_and_with_a_large_state() {

@@ -1,6 +1,7 @@
 //! This file decides whether the node is ready. It is ready if an acquire through it would succeed,
 //! and it is a voter that has caught up. In a rolling restart, the next node may be stopped once
-//! this one is ready.
+//! this one is ready. A disruption budget relies on that too. So while only one voter signs, the
+//! others are not ready: they cannot take its place.
 //!
 //! Invariant: a node judges only itself. If it also demanded that its peers are up, one failure
 //! would take the survivors out of their load balancer.
@@ -8,7 +9,9 @@
 use std::time::Duration;
 
 use epoch_core::{NodeId, Reason};
+use epoch_proto::health::AWAITS_SIGNING_KEY;
 use epochd_consensus::{CannotLead, clock};
+use epochd_machine::KeyStatus;
 
 use super::clock_status::real_ms;
 use crate::node::Node;
@@ -63,12 +66,17 @@ pub enum Unready {
          member promote {0}"
     )]
     Learner(NodeId),
+    #[error("{AWAITS_SIGNING_KEY}")]
+    AwaitsKey,
 }
 
 impl Unready {
     /// Whether acquires through the node still succeed, although it is not ready.
     pub fn forwards(self) -> bool {
-        matches!(self, Self::Behind | Self::Unlinked(_) | Self::Learner(_))
+        matches!(
+            self,
+            Self::Behind | Self::Unlinked(_) | Self::Learner(_) | Self::AwaitsKey
+        )
     }
 
     /// Returns the reason in the refusal of an acquire, or of `/readyz`.
@@ -79,7 +87,9 @@ impl Unready {
             }
             // Report `NoQuorum`, because such a node cannot be relied on as part of a quorum. With
             // `NotReady`, `/readyz` would answer 412.
-            Self::Behind | Self::Unlinked(_) | Self::Learner(_) => Reason::NoQuorum,
+            Self::Behind | Self::Unlinked(_) | Self::Learner(_) | Self::AwaitsKey => {
+                Reason::NoQuorum
+            }
             Self::Unreachable(_) | Self::Stuck(_) | Self::NobodySigns => Reason::NoQuorum,
             Self::TimeUnknown => Reason::ClockUntrusted,
             Self::TimeAhead => Reason::ClockPoisoned,
@@ -99,12 +109,34 @@ impl Node {
             return Err(Unready::Behind);
         }
         match self.consensus.view_now().members.get(&self.id) {
-            Some(member) if member.voter => {
-                let awaited = self.consensus.awaited_link();
-                awaited.map_or(Ok(()), |voter| Err(Unready::Unlinked(voter)))
-            }
+            Some(member) if member.voter => match self.consensus.awaited_link() {
+                Some(voter) => Err(Unready::Unlinked(voter)),
+                None => self.check_spare_signer(),
+            },
             Some(_) => Err(Unready::Learner(self.id)),
             None => Err(Unready::Removed),
+        }
+    }
+
+    /// Checks that this voter signs, or that two others do. A voter that is down counts, because one
+    /// failure must not make the survivors unready.
+    fn check_spare_signer(&self) -> Result<(), Unready> {
+        let state = self.state.read();
+        if self.keys.signer(&state).is_some() {
+            return Ok(());
+        }
+        let mut keys = state.signing_keys();
+        keys.retain(|key| !state.has_lost_keys(key.node));
+        let members = state.members();
+        drop(state);
+        let is_other_voter =
+            |node| node != self.id && members.get(&node).is_some_and(|member| member.voter);
+        let keys = self.mark_lost_keys(&keys).into_iter();
+        let signers =
+            keys.filter(|key| key.status == KeyStatus::Signing && is_other_voter(key.node));
+        match signers.count() {
+            0 | 1 => Err(Unready::AwaitsKey),
+            _ => Ok(()),
         }
     }
 

@@ -8,9 +8,9 @@ use epochd_machine::{Format, RecordUsage, State, record_bytes_max};
 
 /// The status shows a finding once a limit is this full. The alert in alerts.yml has the same
 /// threshold.
-const NEAR_LIMIT_PERCENT: usize = 80;
+pub(super) const NEAR_LIMIT_PERCENT: usize = 80;
 /// The status lists at most this many limits, even if more principals are close to their limits.
-const REPORTED_MAX: usize = 8;
+pub(super) const REPORTED_MAX: usize = 8;
 
 /// One limit, and the records that count against it.
 struct RecordRoom<'a> {

@@ -7,7 +7,7 @@ use epochd_consensus::{ClusterView, clock};
 use epochd_machine::{BUNDLES_MAX, KeyStatus, SigningKeyInfo};
 
 use super::readiness::Unready;
-use super::{expiring_tokens, record_room};
+use super::{expiring_tokens, record_room, task_room};
 use crate::node::Node;
 
 impl Node {
@@ -30,7 +30,8 @@ impl Node {
         // Release each read lock on the state before taking the next. If an apply began to wait for
         // the write lock between two nested read locks, the node would deadlock.
         let format = self.state.read().format();
-        let tasks_percent = self.state.read().remembered_tasks() * 100 / epochd_machine::TASKS_MAX;
+        let tasks_percent = task_room::cluster_percent(&self.state.read());
+        let tasks_near_limit = task_room::near_limit(&self.state.read(), caller);
         let records_near_limit = record_room::near_limit(&self.state.read(), caller);
         let expiring_tokens = expiring_tokens::summary(&self.state.read(), now_ms, caller);
         // Only operators see the evidence, because it names a scope that may be another tenant's.
@@ -59,9 +60,8 @@ impl Node {
             history: self.history_status(),
             half_removed: self.half_removed(),
             records_near_limit,
-            tasks_percent: u32::try_from(tasks_percent)
-                .ok()
-                .filter(|percent| *percent > 0),
+            tasks_percent,
+            tasks_near_limit,
         };
         status.health = Some(health::assess(&status));
         status
@@ -103,6 +103,11 @@ impl Node {
                 .into_iter()
                 .map(disk_space)
                 .collect(),
+            overdue_backup: consensus
+                .overdue_backup(*id)
+                .map(|overdue| v1::OverdueBackup {
+                    age_s: overdue.age_s,
+                }),
             version: consensus.version_of(*id),
             history_findings: consensus
                 .history_findings(*id)

@@ -2,12 +2,74 @@
 
 use std::fs;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use epoch_tests::cluster::text;
+use epoch_tests::eventually;
 
 use super::hosts::Hosts;
 
+const AS_OPERATOR: &str = "--ca keys/client-ca.pem --token-file keys/operator.token";
+
+/// The status code of each host's `/readyz`.
+async fn readiness(hosts: &Hosts) -> Result<Vec<u16>> {
+    let http = reqwest::Client::builder().tls_danger_accept_invalid_certs(true);
+    let http = http.no_proxy().build()?;
+    let mut codes = Vec::new();
+    for host in hosts.local.ids() {
+        let [client, ..] = hosts.local.addresses(host)?;
+        let answer = http.get(format!("https://{client}/readyz")).send().await?;
+        codes.push(answer.status().as_u16());
+    }
+    Ok(codes)
+}
+
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn nothing_stops_the_only_signer_and_two_wiped_disks_need_a_restore() -> Result<()> {
+        let mut hosts = Hosts::waiting(3).await?;
+        let formed = hosts.formed("").await?;
+        for (host, codes) in [(3, [200, 200, 200]), (2, [200, 503, 503])] {
+            hosts.wipe(host).await?;
+            hosts.formed("--replace").await?;
+            eventually!(readiness(&hosts).await? == codes);
+        }
+        hosts.grant().await?;
+        assert_eq!(
+            hosts.operate("status").await?["health"]["verdict"],
+            "degraded"
+        );
+        hosts.operate("member ok-to-stop 5 --wait 50s").await?;
+        let refused = hosts
+            .ctl(&format!("member ok-to-stop 1 {AS_OPERATOR}"))
+            .await?;
+        refused.exits(6, &["other than node 1 has a key that signs"])?;
+
+        hosts
+            .operate("permission grant ops --prefix drill/ --verbs acquire,read")
+            .await?;
+        let pin = text(&formed, "pin")?;
+        let drill = format!(
+            "drill run node-restart --cluster --accept-disruption --pin {pin} --holder ops \
+             --out drill --restart-command :>restarted {AS_OPERATOR}"
+        );
+        let drilled = hosts.ctl(&drill).await?;
+        ensure!(
+            drilled.code == Some(1) && drilled.stdout.contains("a key that signs"),
+            "{drilled:?}"
+        );
+        ensure!(!hosts.local.path().join("restarted").exists());
+
+        hosts.wipe(2).await?;
+        hosts.wipe(3).await?;
+        let status = format!("status {AS_OPERATOR}");
+        eventually!(hosts.ctl(&status).await?.stdout.contains("no_majority"));
+        let printed = hosts.ctl(&status).await?;
+        ensure!(!printed.stdout.contains("start node"), "{printed:?}");
+        printed.exits(6, &["lost their disks", "epochd restore"])
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test slow"]

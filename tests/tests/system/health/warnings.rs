@@ -1,10 +1,12 @@
 //! This file tests that a warning comes before a disk fills up, a token expires, or the chain of
 //! trust bundles reaches its limit.
 
+use std::ffi::OsString;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::{Cluster, array, text};
+use epoch_tests::grants::JsonGrant;
 use epoch_tests::shell::Shell;
 use epoch_tests::{eventually, token_hash, wait};
 use serde_json::json;
@@ -20,24 +22,19 @@ mount -t tmpfs -o size=10m backups "$2"
 cp -a "$1.copy/." "$1"
 shift 2 && exec "$@""#;
 
+fn on_small_disks(data: &str, backups: &str) -> Vec<OsString> {
+    let unshare = ["unshare", "--map-root-user", "--mount", "sh", "-c"];
+    let script = [ON_SMALL_DISKS, "sh", data, backups];
+    unshare.into_iter().chain(script).map(Into::into).collect()
+}
+
 async fn fill_disks(mut cluster: Cluster) -> Result<()> {
     let data = cluster.folder(3).display().to_string();
     let backups = format!("{data}.backups");
     cluster.start_node(1)?;
     cluster.start_node(2)?;
     cluster.all_ready().await?;
-    let unshare = [
-        "unshare",
-        "--map-root-user",
-        "--mount",
-        "sh",
-        "-c",
-        ON_SMALL_DISKS,
-        "sh",
-        &data,
-        &backups,
-    ];
-    cluster.launcher = unshare.map(Into::into).into();
+    cluster.launcher = on_small_disks(&data, &backups);
     cluster.set_environment(3, "EPOCHD_BACKUP_DIR", &backups)?;
     cluster.start_all().await?;
     status_becomes(&cluster, &[], 1).await?;
@@ -58,6 +55,35 @@ async fn fill_disks(mut cluster: Cluster) -> Result<()> {
         status_becomes(&cluster, &[], 1).await?;
     }
     cluster.unharmed()
+}
+
+/// Fills the disk that a node's data and backups share, until it is nearly full.
+async fn crowd_the_backups(mut cluster: Cluster) -> Result<()> {
+    let data = cluster.folder(1).display().to_string();
+    let unused = format!("{data}.backups");
+    cluster.launcher = on_small_disks(&data, &unused);
+    cluster.set_environment(1, "EPOCHD_BACKUP_DEFAULT_DIR", format!("{data}/backups"))?;
+    cluster.set_environment(1, "EPOCHD_BACKUP_INTERVAL", "1s")?;
+    cluster.start_all().await?;
+    eventually!(cluster.log_count(1, "backup written")? > 0);
+    let filler = format!("/proc/{}/root{data}/filler", cluster.pid(1)?);
+    let disk = rustix::fs::statvfs(format!("/proc/{}/root{data}", cluster.pid(1)?))?;
+    let spare = disk.f_bavail * disk.f_frsize - (40 << 20);
+    fs::write(&filler, vec![0; usize::try_from(spare)?])?;
+    let kinds = [
+        "disk_nearly_full",
+        "backup_disk_nearly_full",
+        "backup_too_old",
+    ];
+    status_becomes(&cluster, &kinds, 0).await?;
+    ensure!(
+        cluster
+            .raw_log(1)?
+            .contains("too little room on the data disk")
+    );
+    JsonGrant::acquire(&cluster.leader_client().await?, "goes-on").await?;
+    fs::remove_file(filler)?;
+    status_becomes(&cluster, &[], 0).await.map(drop)
 }
 
 async fn age_a_token(mut cluster: Cluster) -> Result<()> {
@@ -160,6 +186,12 @@ mod slow {
     #[ignore = "takes long: run scripts/test slow"]
     async fn the_leader_names_a_peer_whose_disk_is_nearly_full() -> Result<()> {
         fill_disks(Cluster::init()?).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn backups_stop_before_they_fill_the_data_disk_and_status_says_so() -> Result<()> {
+        crowd_the_backups(Cluster::init_nodes(1, &[])?).await
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_tests::cluster::Cluster;
+use epoch_tests::cluster::{Cluster, array};
 use epoch_tests::grants::take;
 use epoch_tests::{eventually, folder};
 use epochd_store::snapshot::Backup;
@@ -31,6 +31,14 @@ fn grants_in_newest(dir: &Path) -> Result<usize> {
     Ok(Backup::named(&newest)?.state.counts().grants)
 }
 
+/// What a node's status says about overdue backups, if anything.
+async fn overdue(cluster: &Cluster, id: u64) -> Result<Option<String>> {
+    let status = cluster.client(id)?.cluster().await?;
+    let mut findings = array(&status["health"], "findings")?.iter();
+    let found = findings.find(|finding| finding["kind"] == "backup_too_old");
+    Ok(found.map(|finding| finding["problem"].to_string()))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_share_a_folder_outlast_its_failure_and_write_nothing_stale() -> Result<()> {
     // The cluster has permissions, to show that scheduled backups need no credential.
@@ -50,16 +58,24 @@ async fn followers_share_a_folder_outlast_its_failure_and_write_nothing_stale() 
     eventually!(cluster.metric(2, FAILED).await? > 0);
     ensure!(cluster.metric(2, AGE).await? > 86_400);
     cluster.all_ready().await?;
+    eventually!(
+        overdue(&cluster, 1)
+            .await?
+            .is_some_and(|problem| problem.contains("node 2 (there is none)"))
+    );
 
     fs::remove_file(&mount)?;
     eventually!(!backups(dir)?.is_empty());
     let first = backups(dir)?.remove(0);
     eventually!(!first.exists() && backups(dir)?.len() == 2);
     eventually!(cluster.metric(2, AGE).await? < 60 && cluster.metric(3, AGE).await? < 60);
+    eventually!(overdue(&cluster, 1).await?.is_none());
 
     cluster.kill(1)?;
     cluster.kill(2)?;
     eventually!(cluster.metric(3, AGE).await? >= 3);
+    // No backup has failed, so the node first waits for its cluster, as it does after a start.
+    assert_eq!(overdue(&cluster, 3).await?, None);
     ensure!(backups(dir)?.len() >= 2);
     cluster.unharmed()
 }
@@ -83,6 +99,7 @@ async fn a_restart_keeps_the_schedule_and_a_restore_begins_its_own() -> Result<(
     schedule(&mut second, 1, dir, "366d")?;
     second.set_environment(1, "EPOCHD_BACKUP_KEEP", "1")?;
     second.start_all().await?;
+    assert_eq!(overdue(&second, 1).await?, None);
     eventually!(second.log_count(1, "backup written")? == 1);
     second.terminate(1).await?;
     ensure!(old.exists() && backups(dir)?.len() == 2);

@@ -9,7 +9,7 @@ use epoch_proto::{health, v1};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::view::{LEADER_ANSWERS_WITHIN, best_view, without_retries};
+use super::view::{LEADER_ANSWERS_WITHIN, best_view, endpoint_at, without_retries};
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::joined;
@@ -29,11 +29,7 @@ impl Removal {
         if status.leader.is_some() {
             return None;
         }
-        let scheme = match cli.endpoints().any(|endpoint| endpoint.is_tls()) {
-            true => "https://",
-            false => "",
-        };
-        let address = |node: &v1::Node| format!("{scheme}{}", node.client);
+        let address = |node: &v1::Node| endpoint_at(cli, &node.client);
         let mut views = JoinSet::new();
         for peer in status.nodes.iter().filter(|node| node.id != status.node) {
             let endpoint = address(peer).parse::<Endpoint>().ok();

@@ -9,6 +9,7 @@ use indicatif::BinaryBytes;
 
 use super::removal::Removal;
 use super::view::{best_view, newer_view};
+use super::wiped::mark_wiped_voters;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::{aligned, joined, or_dash, table};
@@ -33,8 +34,9 @@ const DISPENSABLE_FACTS: [&str; 8] = [
 /// Shows one node's view. Fails if no scope can be acquired through that node.
 pub(crate) async fn status(cli: &Globals) -> CliResult {
     let mut status = best_view(cli).await?;
-    if let Some(removal) = Removal::of(cli, &status).await {
-        removal.correct(&mut status);
+    match Removal::of(cli, &status).await {
+        Some(removal) => removal.correct(&mut status),
+        None => mark_wiped_voters(&mut status).await,
     }
     let health = match status.health.take() {
         Some(health) if health.tolerated_failures.is_some() => health,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use epoch_client::{Client, Error};
+use epoch_client::{Client, Endpoint, Error};
 use epoch_proto::v1;
 use tokio::task::JoinSet;
 
@@ -17,7 +17,7 @@ pub(super) const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// several endpoints, it is the leader's status, because only the leader learns of a rollback. If the
 /// leader does not answer, it is the status of a node that knows the leader, or else of the first node
 /// that answers.
-pub(super) async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
+pub(crate) async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
     let mut client = cli.connect(cli.endpoints())?;
     let mut status = without_retries(&client).await?;
     for endpoint in cli.endpoints() {
@@ -73,6 +73,20 @@ pub(super) async fn newer_view(
         }
     }
     None
+}
+
+/// Returns the status of the node at the client address `address`, if it answers.
+pub(crate) async fn view_at(cli: &Globals, address: &str) -> Option<v1::StatusResponse> {
+    let endpoint: Endpoint = endpoint_at(cli, address).parse().ok()?;
+    without_retries(&cli.connect([endpoint]).ok()?).await.ok()
+}
+
+/// Returns the endpoint for a client address that is not among the endpoints, with their scheme.
+pub(super) fn endpoint_at(cli: &Globals, address: &str) -> String {
+    match cli.endpoints().any(|endpoint| endpoint.is_tls()) {
+        true => format!("https://{address}"),
+        false => address.to_owned(),
+    }
 }
 
 pub(super) async fn without_retries(client: &Client) -> Result<v1::StatusResponse, Error> {

@@ -784,6 +784,9 @@ pub struct LimitsRow {
     /// The limit on the total size of the principal's records. Needs format 4.
     #[prost(uint64, optional, tag = "7")]
     pub record_bytes: ::core::option::Option<u64>,
+    /// The limit on the principal's retried tasks. Needs format 5.
+    #[prost(uint32, optional, tag = "8")]
+    pub tasks: ::core::option::Option<u32>,
 }
 /// One action of an operator. The state keeps the newest 1,024 rows.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

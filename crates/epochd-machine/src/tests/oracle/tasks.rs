@@ -1,11 +1,13 @@
 //! This model checks which attempts may open a session, and which sessions such an open ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use epoch_core::AttemptNumber;
 
 use super::{CheckResult, Transition};
-use crate::{Command, CommandError, Outcome, SessionKey, State, StateEvent, TaskKey};
+use crate::{
+    Command, CommandError, Format, Outcome, SessionKey, State, StateEvent, TaskKey, tasks_max,
+};
 
 /// The live sessions that have a task.
 #[derive(Debug, PartialEq, Eq)]
@@ -52,6 +54,24 @@ fn attempt_of(command: &Command) -> Option<(TaskKey, AttemptNumber)> {
     ))
 }
 
+/// Counts each owner's retried tasks, without the code that keeps these counts.
+fn check_places(state: &State) -> CheckResult {
+    let running = RunningAttempts::of(state).0.into_values();
+    let retried = running.filter(|(_, number)| *number > AttemptNumber::FIRST);
+    let mut tasks: BTreeSet<_> = retried.map(|(task, _)| task).collect();
+    tasks.extend(state.remembered_task_keys().cloned());
+    let counted = state.task_owners().all(|owner| {
+        let own = tasks.iter().filter(|task| task.principal == *owner);
+        own.count() == state.retried_tasks(owner)
+    });
+    let fit = state.format() < Format::FIFTH || tasks.len() <= tasks_max(state.format());
+    ensure!(
+        counted && fit && tasks.len() == state.total_retried_tasks(),
+        "the places of {tasks:?} are miscounted, or too many"
+    );
+    Ok(())
+}
+
 /// Checks that exactly the lower attempts are refused and ended, and that no attempt number above 1
 /// is forgotten without an event.
 pub(super) fn check_attempts(step: &Transition<'_>) -> CheckResult {
@@ -63,6 +83,11 @@ pub(super) fn check_attempts(step: &Transition<'_>) -> CheckResult {
         .collect();
     highest.extend(running.0.values().cloned());
     let has_evicted = step.events.contains(&StateEvent::TaskEvicted);
+    ensure!(
+        !has_evicted || step.before.format() < Format::FIFTH,
+        "a task was forgotten early"
+    );
+    check_places(step.after)?;
     for (command, outcome) in step.results() {
         running.learn(command, outcome);
         match (command, outcome, attempt_of(command)) {
@@ -82,6 +107,15 @@ pub(super) fn check_attempts(step: &Transition<'_>) -> CheckResult {
                     *by > number && highest.get(&task) == Some(by),
                     "{command:?} got {outcome:?}"
                 );
+            }
+            (
+                _,
+                Outcome::Refused(CommandError::PrincipalTaskLimit { .. }),
+                Some((task, number)),
+            ) => {
+                let needs_place = number > AttemptNumber::FIRST
+                    && highest.get(&task) <= Some(&AttemptNumber::FIRST);
+                ensure!(needs_place, "{command:?} got {outcome:?}");
             }
             (Command::ClearTask(clear), Outcome::Done { .. }, _) => {
                 highest.remove(&clear.task);

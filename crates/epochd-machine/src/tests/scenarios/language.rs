@@ -332,6 +332,7 @@ fn operator_command(line: &mut ScriptLine<'_>) -> CheckResult<Command> {
                 waits: line.limit("waits")?,
                 requests_per_second: line.limit("rate")?,
                 record_bytes: line.limit("record-bytes")?.map(u64::from),
+                tasks: line.limit("tasks")?,
                 drill: line.limit("drill")?,
             },
         }),

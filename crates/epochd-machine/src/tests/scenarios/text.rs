@@ -253,6 +253,7 @@ pub(super) fn refusal(refusal: &CommandError) -> String {
         CommandError::TokenLimit => "too many tokens",
         CommandError::LimitsLimit => "too many limits",
         CommandError::TokenReused => "a token",
+        CommandError::PrincipalTaskLimit { tasks_max } => &format!("{tasks_max} retried tasks"),
         CommandError::PrincipalSessionLimit
         | CommandError::PrincipalGrantLimit
         | CommandError::PrincipalRecordLimit { .. }

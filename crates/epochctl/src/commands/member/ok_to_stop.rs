@@ -1,0 +1,114 @@
+//! `member ok-to-stop` asks the cluster whether grants go on if one node stops.
+
+use std::time::Duration;
+
+use epoch_core::NodeId;
+use epoch_proto::{health, v1};
+use epochd_enrolment::messages::ListedNode;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::args::{Globals, positive};
+use crate::commands::cluster::{best_view, view_at};
+use crate::exit::{CliError, CliResult, UNAVAILABLE};
+use crate::output::{joined, remark};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// This many views in a row must allow the stop. They span a second, because the leader counts a
+/// node that has just failed as up for half a second.
+const VIEWS_STEADY: usize = 5;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct OkToStopArgs {
+    /// The node's id, or its client address as host or host:port.
+    #[arg(value_name = "NODE|ADDRESS", value_parser = target)]
+    node: Target,
+    /// Keep asking for this long. Default: fail at the first no.
+    #[arg(long, value_name = "DURATION", value_parser = positive)]
+    wait: Option<Duration>,
+}
+
+#[derive(Debug, Clone)]
+enum Target {
+    Id(NodeId),
+    /// A client address, as `host:port`.
+    Address(String),
+}
+
+fn target(text: &str) -> Result<Target, &'static str> {
+    let address = || {
+        text.parse()
+            .ok()
+            .map(|listed: ListedNode| Target::Address(listed.client))
+    };
+    let id = text.parse().ok().map(Target::Id);
+    id.or_else(address)
+        .ok_or("write a node's id, or its client address as host or host:port")
+}
+
+impl OkToStopArgs {
+    pub(super) async fn run(self, cli: &Globals) -> CliResult {
+        let begun = epoch_clock::boot();
+        let mut views = 0;
+        let mut printed = String::new();
+        loop {
+            match self.ask(cli).await {
+                Ok(node) if views + 1 == VIEWS_STEADY => {
+                    let answer = json!({ "node": node, "ok_to_stop": true });
+                    return cli
+                        .printer
+                        .result(&answer, || format!("node {node} may stop"));
+                }
+                Ok(_) => views += 1,
+                // Waiting cannot mend a wrong argument or credential.
+                Err(no) if no.code != UNAVAILABLE => return Err(no),
+                Err(no) if epoch_clock::since(begun) >= self.wait.unwrap_or_default() => {
+                    return Err(no);
+                }
+                Err(no) => {
+                    views = 0;
+                    if printed != no.message {
+                        remark(format!("waiting: {}", no.message));
+                        printed = no.message;
+                    }
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the node's id if the cluster's current view allows the stop.
+    async fn ask(&self, cli: &Globals) -> CliResult<NodeId> {
+        let status = best_view(cli).await?;
+        let node = match &self.node {
+            Target::Id(id) => *id,
+            Target::Address(address) => member_at(cli, &status, address).await?,
+        };
+        health::may_stop(&status, node).map_err(|why| {
+            CliError::unavailable(
+                format!("node {node} must not stop now: {why}"),
+                "leave it running, and see `epochctl status`",
+            )
+        })?;
+        Ok(node)
+    }
+}
+
+/// Finds the member at `address`. If the cluster knows that member by another name, the member
+/// itself is asked for its id.
+async fn member_at(cli: &Globals, status: &v1::StatusResponse, address: &str) -> CliResult<NodeId> {
+    let mut members = status.nodes.iter();
+    if let Some(member) = members.find(|member| member.client.eq_ignore_ascii_case(address)) {
+        return Ok(member.id);
+    }
+    let own = view_at(cli, address).await.filter(|own| {
+        (&own.cluster_id, &own.incarnation) == (&status.cluster_id, &status.incarnation)
+    });
+    own.map(|own| own.node).ok_or_else(|| {
+        let known = joined(status.nodes.iter().map(|member| &member.client), ", ");
+        CliError::unavailable(
+            format!("no member has the address {address}, or answers there"),
+            format!("give a node's id, or one of {known}"),
+        )
+    })
+}

@@ -1,0 +1,110 @@
+//! This file counts the places that retried tasks take, and computes each principal's limit.
+//!
+//! A task takes a place from the first Open of an attempt above 1 until its row is removed. From
+//! format 5 on, that Open is refused if the task's owner has no place left. So the end of a session,
+//! which cannot be refused, always finds room for its row, and no task is forgotten early.
+//!
+//! As with records, an owner without an explicit limit may use half of the room that all other
+//! owners leave free. All tasks without a principal count as belonging to one owner.
+
+use epoch_core::Principal;
+
+use crate::map::OrdMap;
+use crate::{CommandError, Format, State};
+
+const EARLIER_TASKS_MAX: usize = if cfg!(test) { 4 } else { 2_000_000 };
+
+/// Returns the maximum number of remembered tasks, which bounds memory. Format 5 doubles it, so that
+/// a sole tenant keeps the room that it had, and all tasks that run during the raise still fit.
+#[must_use]
+pub fn tasks_max(format: Format) -> usize {
+    match format >= Format::FIFTH {
+        true => 2 * EARLIER_TASKS_MAX,
+        false => EARLIER_TASKS_MAX,
+    }
+}
+
+/// A number of tasks, for each owner and in total. An owner without tasks has no entry.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct TaskCounts {
+    by_owner: OrdMap<Option<Principal>, usize>,
+    total: usize,
+}
+
+impl TaskCounts {
+    pub(crate) fn of(&self, owner: &Option<Principal>) -> usize {
+        self.by_owner.get(owner).copied().unwrap_or(0)
+    }
+
+    /// Adds one task to an owner's count, or subtracts one.
+    pub(crate) fn count(
+        &mut self,
+        owner: &Option<Principal>,
+        operation: fn(usize, usize) -> usize,
+    ) {
+        self.total = operation(self.total, 1);
+        match operation(self.of(owner), 1) {
+            0 => self.by_owner.remove(owner),
+            tasks => self.by_owner.insert(owner.clone(), tasks),
+        };
+    }
+}
+
+impl State {
+    /// The retried tasks that are remembered, and those that are running.
+    fn task_counts(&self) -> [&TaskCounts; 2] {
+        [
+            &self.rows.tasks.index.counts,
+            &self.rows.sessions.index.retried_tasks,
+        ]
+    }
+
+    /// The places that all retried tasks take.
+    #[must_use]
+    pub fn total_retried_tasks(&self) -> usize {
+        self.task_counts().iter().map(|counts| counts.total).sum()
+    }
+
+    /// The places that one owner's retried tasks take.
+    #[must_use]
+    pub fn retried_tasks(&self, owner: &Option<Principal>) -> usize {
+        self.task_counts()
+            .iter()
+            .map(|counts| counts.of(owner))
+            .sum()
+    }
+
+    /// The owners that have retried tasks.
+    pub fn task_owners(&self) -> impl Iterator<Item = &Option<Principal>> {
+        let [remembered, running] = self.task_counts();
+        let only_running = running.by_owner.keys();
+        let only_running = only_running.filter(move |owner| remembered.of(owner) == 0);
+        remembered.by_owner.keys().chain(only_running)
+    }
+
+    /// Returns the places that an owner's retried tasks may take now, from format 5 on.
+    #[must_use]
+    pub fn task_limit(&self, owner: &Option<Principal>) -> usize {
+        let others = self.total_retried_tasks() - self.retried_tasks(owner);
+        let left = tasks_max(self.format()).saturating_sub(others);
+        match owner
+            .as_ref()
+            .and_then(|principal| self.limits(principal).tasks)
+        {
+            Some(limit) => usize::try_from(limit).map_or(left, |limit| limit.min(left)),
+            None => left / 2,
+        }
+    }
+
+    /// Checks that an owner has a place for one more retried task.
+    pub(crate) fn check_room_for_task(
+        &self,
+        owner: &Option<Principal>,
+    ) -> Result<(), CommandError> {
+        let tasks_max = self.task_limit(owner);
+        match self.format() < Format::FIFTH || self.retried_tasks(owner) < tasks_max {
+            true => Ok(()),
+            false => Err(CommandError::PrincipalTaskLimit { tasks_max }),
+        }
+    }
+}
