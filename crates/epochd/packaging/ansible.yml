@@ -35,16 +35,20 @@
   become: true
   # One host at a time: a newer package restarts its node, and the cluster needs the other nodes meanwhile.
   serial: 1
+  vars:
+    folder: "{{ epochd_keys | expanduser | realpath }}"
+    # Each host's client address as host:port, the way `epochctl cluster form` reads it. The control node
+    # asks at these addresses, because a node need not listen on localhost.
+    listed: >-
+      {% for host in groups.epochd %}
+      {% set name = (hostvars[host].epochd_address | default(host)).split(',')[0].split('//')[-1] %}
+      {% set name = '[' ~ name ~ ']' if name.count(':') > 1 and '[' not in name else name %}
+      {{ name if ':' in name.split(']')[-1] else name ~ ':7600' }}
+      {% endfor %}
+    address: "{{ listed.split()[groups.epochd.index(inventory_hostname)] }}"
+    scheme: "{{ 'http://' if epochd_plaintext | default(false) | bool else 'https://' }}"
+    polls: "{{ epochd_wait_s | default(660) | int // 5 }}"
   tasks:
-    - name: Note whether the node is ready
-      ansible.builtin.uri: &readiness
-        url: https://localhost:7600/readyz
-        # The certificate needs no check, because the request stays on the host and carries no credentials.
-        validate_certs: false
-        use_proxy: false
-      register: before
-      failed_when: false
-
     - name: Copy the package
       ansible.builtin.copy:
         src: "{{ epochd_package | expanduser | realpath }}"
@@ -56,36 +60,64 @@
         deb: /var/cache/epochd.deb
       check_mode: true
       register: upgrade
-      when: before.status | default(0) == 200
 
-    # Without this wait, a second run would skip a node that the package has broken, and stop the next node.
+    # epochd-setup restarts a node that is not enabled, or that does not have the ticket yet.
+    - name: Note whether a node runs here
+      ansible.builtin.shell:
+        cmd: |
+          if [ ! -e /var/lib/epochd/seed.json ] || ! systemctl --quiet is-active epochd; then
+              echo no
+          elif [ -e /etc/epochd/ticket ] && [ -e /etc/systemd/system/epochd.service.d/ticket.conf ] &&
+              systemctl --quiet is-enabled epochd; then
+              echo set-up
+          else
+              echo unfinished
+          fi
+      register: node
+      changed_when: false
+
+    - name: Note whether the node will restart
+      ansible.builtin.set_fact:
+        restarts: "{{ node.stdout == 'unfinished' or (node.stdout == 'set-up' and upgrade is changed) }}"
+
+    # No answer counts as no. Only a cluster that says it has fewer than three voters does not wait, because
+    # it never tolerates a restart.
     - name: Wait until the cluster tolerates this node's restart
-      when: upgrade is changed
+      when: restarts | bool
       delegate_to: localhost
       become: false
       vars:
         ansible_become: false
-        address: "{{ hostvars[inventory_hostname].epochd_address | default(inventory_hostname) }}"
-        folder: "{{ epochd_keys | expanduser | realpath }}"
       ansible.builtin.command:
         cmd: >-
-          epochctl status -o json
-          --endpoints {{ ('https://' ~ ('[' ~ address.strip('[]') ~ ']' if ':' in address else address) ~ ':7600') | quote }}
+          epochctl member ok-to-stop {{ address | quote }}
+          --endpoints {{ (scheme ~ listed.split() | join(',' ~ scheme)) | quote }}
           {% for flag, variable, name in [('ca', 'CA', 'client-ca.pem'), ('token-file', 'TOKEN_FILE', 'operator.token')] %}
           {% if not lookup('ansible.builtin.env', 'EPOCHCTL_' ~ variable) and (folder ~ '/' ~ name) is file %}
           --{{ flag }} {{ (folder ~ '/' ~ name) | quote }}
           {% endif %}
           {% endfor %}
-      register: cluster
+      register: answer
       changed_when: false
-      # A node that does not report `tolerated_failures` is judged by its verdict. A cluster of fewer than
-      # three hosts never tolerates a restart, so it does not wait.
-      until: >-
-        cluster.rc == 0 and (groups.epochd | length < 3
-        or (cluster.stdout | from_json).health.verdict == 'healthy'
-        or (cluster.stdout | from_json).health.tolerated_failures | default(0, true) > 0)
-      retries: 130
+      failed_when: answer.rc != 0 and 'fewer than three voters' not in answer.stdout ~ answer.stderr
+      # Exit code 6 is a no that can pass.
+      until: answer.rc != 6 or 'fewer than three voters' in answer.stdout ~ answer.stderr
+      retries: "{{ polls }}"
       delay: 5
+
+    - name: Note whether the node is ready
+      when: restarts | bool
+      delegate_to: localhost
+      become: false
+      vars:
+        ansible_become: false
+      ansible.builtin.uri: &readiness
+        url: "{{ scheme }}{{ address }}/readyz"
+        # The certificate needs no check: the request carries no credentials, and allows no restart.
+        validate_certs: false
+        use_proxy: false
+      register: before
+      failed_when: false
 
     - name: Install the package
       ansible.builtin.apt:
@@ -107,13 +139,18 @@
         msg: "{{ setup.stderr or setup.msg }}"
       when: setup.rc | default(0) != 0
 
+    # A package that breaks this node must not reach the next one, even if the cluster would tolerate that.
     - name: Wait until the node is ready again
-      ansible.builtin.uri: *readiness
       when: before.status | default(0) == 200
+      delegate_to: localhost
+      become: false
+      vars:
+        ansible_become: false
+      ansible.builtin.uri: *readiness
       register: after
       until: after.status == 200
-      retries: 300
-      delay: 1
+      retries: "{{ polls }}"
+      delay: 5
 
 - name: Form the cluster
   hosts: epochd
@@ -134,3 +171,13 @@
           {{ '--replace' if epochd_replace | default(false) | bool else '' }}
       register: form
       changed_when: form.rc == 0 and (form.stdout | from_json).changed
+
+    # Ansible hides the command's own warning, so every run says this until the key is gone.
+    - name: Warn that the root key is still online
+      when: root_key is file
+      vars:
+        root_key: "{{ epochd_keys | expanduser | realpath }}/root-key.json"
+      ansible.builtin.debug:
+        msg: >-
+          WARNING: anyone who reads {{ root_key }} can forge certificates. Move that file to offline storage.
+          This play does not need it.

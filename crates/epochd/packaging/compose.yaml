@@ -1,4 +1,6 @@
 # Three nodes on one host, with TLS, permissions and hourly backups. install.md has the commands.
+# The first `form` writes the root key into the volume `keys`. Anyone who reads that key can forge
+# certificates, so move it to offline storage, as install.md shows.
 name: epochd
 
 x-container: &container

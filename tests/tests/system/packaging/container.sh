@@ -19,8 +19,11 @@ cp "$checkout/crates/epochd/packaging/compose.yaml" .
 refused 'set IMAGE' env -u IMAGE docker-compose config
 export IMAGE=epochd:new
 
-step "install.md gives a worker a grant, and a second run changes nothing"
+step "install.md gives a worker a grant, takes the root key offline, and a second run changes nothing"
+mount -t tmpfs tmpfs /media
+mkdir /media/offline
 eval "$(printed container 1)"
+same "$(find keys volumes /media -name root-key.json)" /media/offline/root-key.json
 ctl permission grant ops --prefix kept --verbs acquire,read
 write_data
 docker compose run --rm form -o json | grep '"changed": *false'

@@ -13,6 +13,7 @@ unit() { inside systemctl show epochd --value --property "$1"; }
 unit_has() { same "$(unit "$1")" "$2"; }
 gateway() { inside systemctl show epoch-gateway --value --property "$1"; }
 gateway_is_ready() { curl -fsS http://127.0.0.1:7680/.epoch/readyz; }
+has_backup() { compgen -G "$1/var/lib/epochd-backups/*.backup"; }
 runs_binary_of() { inside cat "/proc/$(unit MainPID)/exe" | cmp - "$1/epochd"; }
 
 has_booted() {
@@ -45,6 +46,10 @@ write_data
 runs_binary_of "$binaries"
 same "$(inside systemd-analyze verify epochd.service epoch-gateway.service 2>&1 && echo clean)" clean
 same "$(inside dpkg --verify epochd && echo clean)" clean
+
+step "it takes a backup without any setting"
+await has_backup root
+ctl backup status "$(cd root && compgen -G 'var/lib/epochd-backups/*.backup' | sed -n '1s|^|/|p')"
 
 step "the node is confined, and has neither the root key nor a second copy"
 same "$(inside stat -c %U "/proc/$(unit MainPID)")" epochd
@@ -141,7 +146,7 @@ await ctl status
 same "$(ctl record get kept)" 'the record'
 shut_down
 
-step "an upgrade from the old package keeps data and settings"
+step "an upgrade from the old package keeps data and changed settings, and turns backups on"
 cp old/*.deb upgraded/root/
 boot upgraded
 inside sh -ec "$(printed debian 1 | head -n 1)"
@@ -157,6 +162,7 @@ inside sh -ec "$(printed debian 1 | head -n 1)"
 runs_binary_of "$binaries"
 check_data
 curl -fsS -o /dev/null http://127.0.0.1:7699/metrics
+await has_backup upgraded
 ctl release kept --session "$session" --epoch "$epoch"
 next=$(ctl acquire kept --session "$session" -o json | jq -r .epoch)
 echo "epoch $epoch before the upgrade, $next after it"

@@ -62,20 +62,20 @@ grants() { on workstation sh -ec "$(printed hosts 4)" | grep -Ex '[0-9]+'; }
 play() { on workstation sh -ec "$(printed hosts 5) $*" 2>&1 | tee play.log; }
 unchanged_hosts() { grep -c 'changed=0 *unreachable=0 *failed=0' play.log || true; }
 
-# Prints a search text for each private key under the folder $1. A signing key is binary, so its text is its
+# Prints a search text for each private key under the given folders. A signing key is binary, so its text is its
 # first 48 bytes in base64.
 private_keys() {
-    find "$1" -name '*.pem' -exec sed -n '/BEGIN.*PRIVATE KEY/{n;p}' {} +
-    find "$1" -name root-key.json -exec jq -r .private_key {} +
-    binary_keys "$1"
+    find "$@" -name '*.pem' -exec sed -n '/BEGIN.*PRIVATE KEY/{n;p}' {} +
+    find "$@" -name root-key.json -exec jq -r .private_key {} +
+    binary_keys "$@"
 }
 binary_keys() { find "$@" -type f -size "$SIGNING_KEY_BYTES"c -exec sh -c 'head -c 48 "$0" | base64' {} \;; }
 
-# keys_stay HOST FOLDER: checks that no other host has one of that folder's private keys, in a file or in its
-# journal.
+# keys_stay HOST FOLDER: checks that no other host has one of the private keys of that folder or of the host's
+# /media, in a file or in its journal.
 keys_stay() {
     local other copies
-    private_keys "$1/$2" >private-keys
+    private_keys "$1/$2" "$1/media" >private-keys
     # Each host has at least three keys. A node has a peer key, a server key and a signing key. The
     # workstation has the keys of two CAs and the root key.
     (($(wc -l <private-keys) >= 3))
@@ -103,6 +103,7 @@ for host in "${NODES[@]}" workstation; do boot "$host"; done
 
 step "install.md leads from three empty hosts to a worker's grant over TLS"
 commands=0
+mkdir workstation/media/offline
 type_on workstation 1 >typed.log
 ticket=$(grep '^epochd-ticket-' typed.log)
 for host in "${NODES[@]}"; do type_on "$host" 2 >>typed.log; done
@@ -112,6 +113,10 @@ echo "$commands commands"
 ((commands <= COMMANDS_MAX))
 same "$(on node-a getent ahostsv4 node-a | awk 'NR == 1 { print $1 }')" 127.0.1.1
 refused UNAUTHENTICATED on workstation epochctl --endpoints node-a:7600 --ca epochd-keys/client-ca.pem -o json list
+
+step "the root key is offline, and each node takes backups"
+same "$(find workstation/{root,media} -name root-key.json)" workstation/media/offline/root-key.json
+for host in "${NODES[@]}"; do await compgen -G "$host/var/lib/epochd-backups/*.backup"; done
 
 step "no private key has left its host, and a copy would be found"
 all_keys_stay
@@ -139,14 +144,17 @@ refused 'ticket is not kept' on node-a epochd-setup --ticket "${ticket::-5}"
 test ! -e node-a/etc/epochd/ticket
 wipe node-a
 
-step "the play forms a cluster, and changes nothing at its second run"
+step "the play forms a cluster, warns until the root key is offline, and changes nothing at its second run"
 rm -r workstation/root/epochd-keys
 printf '%s\n' '[epochd]' "${NODES[@]}" >workstation/root/inventory
 play >/dev/null
 same "$(unchanged_hosts)" 0
 grants
+grep 'WARNING.*root-key.json' play.log
+mv workstation/root/epochd-keys/root-key.json workstation/media/offline/
 play | tail -n 5
 same "$(unchanged_hosts)" 3
+same "$(grep -c 'WARNING.*root-key.json' play.log)" 0
 all_keys_stay
 same "$(grep -rlFf workstation/root/epochd-keys/ticket play.log node-a/{etc,root,var})" node-a/etc/epochd/ticket
 
@@ -166,7 +174,7 @@ for host in "${NODES[@]}"; do test -d "$host/var/lib/epochd/waiting" -a ! -e "$h
 refused 'waits for its cluster' on node-a epochd-setup --new keys
 
 step "the waiting nodes take restored folders"
-on workstation epochd restore kept.backup --out restored --root-key epochd-keys/root-key.json \
+on workstation epochd restore kept.backup --out restored --root-key /media/offline/root-key.json \
     --peer-ca-cert epochd-keys/peer-ca.pem --peer-ca-key epochd-keys/peer-ca-key.pem
 for seed in workstation/root/restored/node*/seed.json; do
     host=$(jq -r '.nodes[.node | tostring].peer | split(":")[0]' "$seed")
@@ -176,9 +184,30 @@ done
 play >/dev/null
 (($(grants) > epoch))
 
-step "with a newer package, the play restarts each node, and waits for it"
+step "with one node down, the play restarts no other, although none listens on localhost"
 rm workstation/root/*.deb
 "$checkout/scripts/package" --binaries "${binaries:?}" --version 999 --out workstation/root deb
+for host in "${NODES[@]}"; do
+    address=$(on workstation getent ahostsv4 "$host" | awk 'NR == 1 { print $1 }')
+    echo "client_listen = \"$address:7600\"" >>"$host/etc/epochd/epochd.toml"
+    ctl member ok-to-stop "$host" --wait 2m
+    on "$host" systemctl restart epochd
+done
+ctl member ok-to-stop node-c --wait 2m
+on node-c systemctl stop epochd
+before=$(process_of node-a)
+refused 'must not stop now' play -e epochd_wait_s=5
+same "$(process_of node-a)" "$before"
+grants
+
+step "it restarts no node if it cannot ask"
+mv workstation/root/epochd-keys/operator.token workstation/root/
+refused 'no token' play -e epochd_wait_s=5
+mv workstation/root/operator.token workstation/root/epochd-keys/
+same "$(process_of node-a)" "$before"
+
+step "with a newer package, the play restarts each node, and waits for it"
+on node-c systemctl start epochd
 before=$(process_of node-c)
 play >/dev/null
 same "$(sed -n '/is ready again/,/^$/p' play.log | grep -c '^ok')" 3

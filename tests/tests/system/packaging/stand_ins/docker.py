@@ -72,7 +72,11 @@ def run(name: str, arguments: list[str]) -> None:
 
 def main(words: list[str]) -> None:
     publish_names(ADDRESSES)
-    if words[:3] == ["compose", "run", "--rm"]:
+    if words[:4] == ["compose", "run", "--rm", "--entrypoint"]:
+        service = SERVICES[words[5]]
+        service["entrypoint"], service["command"] = [words[4]], None
+        run(words[5], words[6:])
+    elif words[:3] == ["compose", "run", "--rm"]:
         run(words[3], words[4:])
     elif words[:2] == ["compose", "cp"]:
         name, path = words[2].split(":")
