@@ -3,10 +3,12 @@
 mod record_order;
 mod replacement;
 mod rpc;
+mod trust_chain;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use self::trust_chain::TrustChainCache;
 use crate::error::Error;
 use crate::session_state::background_closes::BackgroundCloses;
 use crate::session_state::open_sessions::OpenSessions;
@@ -17,6 +19,7 @@ use crate::transport::pool::NodePool;
 
 pub use rpc::Backup;
 pub(crate) use rpc::{keepalive_refusal, keepalive_stream_ended};
+pub use trust_chain::TrustChain;
 
 /// A client of one cluster. Cheap to clone: clones share the connections and the known leader.
 ///
@@ -37,6 +40,7 @@ struct SharedClient {
     closes: BackgroundCloses,
     /// The time of the last record write, as `record_order.rs` counts it.
     last_write_us: AtomicU64,
+    trust_chain: TrustChainCache,
 }
 
 impl Client {
@@ -66,6 +70,7 @@ impl Client {
             sessions: OpenSessions::new(),
             closes: BackgroundCloses::default(),
             last_write_us: AtomicU64::new(0),
+            trust_chain: TrustChainCache::default(),
         }))
     }
 

@@ -404,7 +404,7 @@
 //! | Leader following | `transport/pool.rs` picks the next node, `transport/pool/hint.rs` follows hints, and `transport/pool/deposed.rs` notices a replaced leader. |
 //! | One call | `transport.rs` owns the pool. `transport/call.rs` makes tries until the deadline, and `transport/tries.rs` turns their failures into one error. `transport/unary.rs` sends each try, and splits a long wait into several calls. |
 //! | Leases and the loss signal | `session_state/` calls no node. `session_state/lease.rs` computes when a lease ends and a keepalive is due, and `session_state/session.rs` signals the loss. `session_state/registry.rs` has a session's grants (`session_state/grant.rs`, `session_state/holding.rs`). `session_state/listing.rs` decides when to list them, and `session_state/certificate.rs` when to refresh a certificate. `session_state/open_sessions.rs` has a client's sessions, and `session_state/keepalive_handle.rs` the commands to their task. `session_state/background_closes.rs` tracks the closes that a shutdown waits for. |
-//! | RPCs | `client.rs` is the client, and `client/rpc.rs` has a method for each RPC. `client/record_order.rs` numbers record writes. `client/replacement.rs` asks whether an attempt of a task was replaced. |
+//! | RPCs | `client.rs` is the client, and `client/rpc.rs` has a method for each RPC. `client/record_order.rs` numbers record writes. `client/trust_chain.rs` caches the trust bundles for writers. `client/replacement.rs` asks whether an attempt of a task was replaced. |
 //! | Background work | `session/keepalive.rs` renews all leases, on its own thread (`session/keepalive_thread.rs`). It lists grants (`session/holdings.rs`), and replaces certificates that are old (`session/refresh.rs`) or whose key was retired (`session/signers.rs`). |
 //! | Sessions and grants | `session/` has the handles (`session/handle.rs`, `session/grant.rs`) and what users do with them: `session/open.rs`, `session/acquire.rs`, both in one call (`session/hold.rs`), `session/transfer.rs`, a grant that spans steps (`session/steps.rs`), `session/record.rs`, `session/shutdown.rs`, and close and release (`session/give_back.rs`). `session/request_id.rs` and `session/request_guard.rs` make an acquire safe to retry. |
 //! | Watches | `watch.rs`, with `watch/compaction.rs`. |
@@ -438,7 +438,7 @@ mod trust;
 mod watch;
 mod wire;
 
-pub use client::{Backup, Client};
+pub use client::{Backup, Client, TrustChain};
 #[doc(hidden)]
 pub use clock::Clock;
 pub use error::{Error, ErrorKind};

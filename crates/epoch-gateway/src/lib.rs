@@ -24,7 +24,7 @@
 //! | | `gate/verify.rs`, `gate/admission.rs` | Certificates and proofs; the ledger's decision, and waiting for open calls. |
 //! | | `gate/permit.rs`, `gate/forward.rs`, `gate/resend.rs` | The right to send; renewals and outcomes; settling an idempotent upstream's doubts. |
 //! | | `gate/stored_errors.rs`, `stored.rs` | Correcting errors that are stored as done; reading stored answers. |
-//! | | `gate/barrier.rs`, `gate/readiness.rs` | Barriers; the probe of the ledger. |
+//! | | `gate/barrier.rs`, `gate/readiness.rs`, `gate/bundles.rs` | Barriers; the probe of the ledger; new trust bundles for the ledger. |
 //! | | `refusal.rs`, `gate/refusals.rs` | The error that a caller gets; its metric, log line and record. |
 //! | | `cluster.rs` | The interface to the cluster. |
 //! | The ledger | `ledger.rs`, `ledger/error.rs` | One interface to both databases. |

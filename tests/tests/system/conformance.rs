@@ -3,6 +3,7 @@
 
 mod batch;
 mod bypass;
+mod courier;
 mod dropped;
 #[path = "../../../crates/epochd/docs/examples/guarded_write.rs"]
 mod example;

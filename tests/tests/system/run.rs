@@ -1,6 +1,7 @@
 //! `epochctl run`: a command that holds a scope.
 
 mod attempts;
+mod bundles;
 mod descendants;
 mod job;
 mod loss;

@@ -362,3 +362,40 @@ async fn a_holder_soon_replaces_just_the_certificates_whose_key_has_left_the_bun
     settle().await;
     assert_eq!(node.count::<BundleRequest>(), reads, "without grants");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rare_writer_gets_the_current_chain_even_after_a_restore() {
+    let node = FakeNode::start();
+    let client = client(&[&node]);
+    let [old, rotated] = rotated();
+    let restored = first(2);
+    for chain in [&[&old][..], &[&restored], &[&old, &rotated]] {
+        serve(&node, chain);
+        let known = client.trust_chain().await;
+        assert_eq!(known.bundles.iter().collect::<Vec<_>>(), chain);
+        sleep(SECOND * 5).await;
+    }
+    node.script().statements = vec!["statement".to_owned()];
+    assert_eq!(client.trust_chain().await.statements, ["statement"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_frequent_writer_seldom_asks_for_the_chain_and_never_waits_for_it() {
+    let node = FakeNode::start();
+    let client = client(&[&node]);
+    serve(&node, &[&first(1)]);
+    let known = client.trust_chain().await;
+    let write_for_ten_seconds = async || {
+        for _ in 0..100 {
+            let began = Instant::now();
+            assert_eq!(client.trust_chain().await, known);
+            assert_eq!(began.elapsed(), Duration::ZERO);
+            sleep(SECOND / 10).await;
+        }
+    };
+    write_for_ten_seconds().await;
+    assert_eq!(fetches(&node), 3);
+    node.reply::<BundleRequest>(&[Silence]);
+    write_for_ten_seconds().await;
+    write_for_ten_seconds().await;
+}

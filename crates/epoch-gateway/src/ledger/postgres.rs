@@ -9,7 +9,8 @@
 use std::time::Duration;
 
 use anyhow::anyhow;
-use epoch_guard::postgres::{GuardError, PostgresGuard, connect_options};
+use epoch_client::TrustChain;
+use epoch_guard::postgres::{BundleCourier, GuardError, PostgresGuard, connect_options};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, select_ok};
 use parking_lot::Mutex;
@@ -33,6 +34,7 @@ const TRUSTED_IDLE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Pool {
     guard: PostgresGuard,
+    courier: BundleCourier,
     hosts: Vec<PgConnectOptions>,
     places: Semaphore,
     /// The idle connections, each with the time of its last use.
@@ -42,8 +44,10 @@ pub(crate) struct Pool {
 impl Pool {
     pub(super) fn new(url: &str, schema: Option<&str>) -> anyhow::Result<Self> {
         let advice = "give a file's path, or postgresql://USER:PASSWORD@HOST:PORT/DATABASE";
+        let guard = PostgresGuard::new(schema.map(str::parse).transpose()?.unwrap_or_default());
         Ok(Self {
-            guard: PostgresGuard::new(schema.map(str::parse).transpose()?.unwrap_or_default()),
+            courier: BundleCourier::new(guard.clone()),
+            guard,
             hosts: connect_options(url).map_err(|why| anyhow!("ledger {why}; {advice}"))?,
             places: Semaphore::new(CONNECTIONS_MAX),
             idle: Mutex::default(),
@@ -81,6 +85,27 @@ impl Pool {
             }
             _ => LedgerError::Guard(error),
         })
+    }
+
+    /// Imports the chain if the guard may lack it. A refusal is an error only the first time.
+    pub(crate) async fn deliver(&self, chain: &TrustChain) -> Result<()> {
+        if !self.courier.is_due(&chain.bundles, &chain.statements) {
+            return Ok(());
+        }
+        let input = (&self.courier, chain);
+        let delivered = self.run(&input, |_, db, (courier, chain)| {
+            let delivery = courier.deliver(db, &chain.bundles, &chain.statements);
+            delivery.map(|error| error.map_or(Ok(()), Err)).boxed()
+        });
+        match delivered.await {
+            // The writes and the readiness probe already report a database that is unreachable.
+            Err(
+                LedgerError::Connect(_)
+                | LedgerError::ConnectTimedOut(_)
+                | LedgerError::PoolBusy(_),
+            ) => Ok(()),
+            result => result,
+        }
     }
 
     /// Returns an idle connection, or a new one to the first host that answers as a primary.

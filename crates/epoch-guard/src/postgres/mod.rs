@@ -8,6 +8,7 @@
 
 mod batch;
 mod call;
+mod courier;
 mod driver;
 mod error;
 mod guard;
@@ -25,6 +26,7 @@ mod with_sqlx;
 #[cfg(feature = "tokio-postgres")]
 mod with_tokio_postgres;
 
+pub use courier::BundleCourier;
 pub use driver::{Connection, Isolation, Transaction};
 pub use error::{GuardError, WriteError};
 pub use guard::PostgresGuard;

@@ -135,11 +135,15 @@ impl PostgresGuard {
         bundles: &[SignedBundle],
         statements: &[String],
     ) -> Result<bool, GuardError> {
+        let call = self.import_call(bundles, statements);
+        Ok(call.row::<FlagRow>(connection).await?.flag)
+    }
+
+    pub(super) fn import_call(&self, bundles: &[SignedBundle], statements: &[String]) -> SqlCall {
         let bundles: Vec<_> = bundles.iter().map(SignedBundle::to_text).collect();
         let chain = serde_json::json!({ "bundles": bundles, "statements": statements }).to_string();
         let select = "SELECT epoch_guard.import_bundles($1::jsonb) AS flag";
-        let call = SqlCall::new(&self.schema, "import the bundles", select).text(chain.as_str());
-        Ok(call.row::<FlagRow>(connection).await?.flag)
+        SqlCall::new(&self.schema, "import the bundles", select).text(chain.as_str())
     }
 
     /// Returns the scope's fence and revision, or `None` if the scope has not seen a certificate

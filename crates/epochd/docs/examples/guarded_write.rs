@@ -1,7 +1,20 @@
 //! A guarded write to the protected table `note (scope, entry)`, with sqlx.
 
 use epoch_core::{Intent, PayloadDigest, Scope};
-use epoch_guard::postgres::{Admitted, PostgresGuard, Write};
+use epoch_guard::postgres::{Admitted, BundleCourier, PostgresGuard, Write};
+
+/// Tells the guard of a retired key or a restore. Call it before each write, with one courier for
+/// each database. It sends nothing while the guard is up to date.
+pub(crate) async fn deliver_bundles(
+    client: &epoch_client::Client,
+    courier: &BundleCourier,
+    db: &mut sqlx::PgConnection,
+) {
+    let chain = client.trust_chain().await;
+    if let Some(error) = courier.deliver(db, &chain.bundles, &chain.statements).await {
+        tracing::warn!(%error, "the guard may still trust a retired key");
+    }
+}
 
 pub(crate) async fn add_note(
     pool: &sqlx::PgPool,

@@ -1,21 +1,29 @@
 //! Keeps the trust bundles in the run folder, as `key bundle` prints them.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use epoch_client::{Client, Grant};
 use epochctl_supervisor::RunFolder;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::chain::SuppliedChain;
 
-/// Looks for newer trust bundles whenever the certificate has changed.
+/// How often the cluster is asked while the certificate stays the same. The command's guards must
+/// also learn that another node's key is retired.
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+
+/// Looks for newer trust bundles at intervals, and whenever the certificate has changed.
 pub(super) async fn keep_current(folder: &RunFolder, client: &Client, grant: &Grant) -> Infallible {
     let mut checked_for = None;
+    let mut checked_at = Instant::now();
     let mut written = None;
     loop {
         let certificate = Some(grant.certificate());
-        if checked_for != certificate && update(folder, client, &mut written).await.is_some() {
+        let is_due = checked_for != certificate || checked_at.elapsed() >= CHECK_INTERVAL;
+        if is_due && update(folder, client, &mut written).await.is_some() {
             checked_for = certificate;
+            checked_at = Instant::now();
         }
         sleep(RunFolder::POLL_INTERVAL).await;
     }
