@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Endpoint, OpenOptions, Options, Tls, Token};
 use epoch_core::{Holder, error_chain, trimmed};
+use futures::FutureExt as _;
 use pyo3::prelude::*;
 
 use crate::certificate::NativeCertificate;
@@ -16,6 +17,8 @@ use crate::lease::{LeaseRequest, NativeLease, Tickets};
 use crate::per_process::PerProcess;
 use crate::runtime::{NativeRuntime, Ticket};
 use crate::steps::Reissue;
+use crate::sync::lock;
+use crate::trust::ClientTrust;
 use crate::{attempt, steps};
 
 /// The attributes of `epochd._settings.Settings` that are needed here.
@@ -95,7 +98,7 @@ impl NativeClient {
         let endpoints = settings.endpoints.iter().map(|text| text.parse());
         let endpoints: Result<Vec<Endpoint>, _> = endpoints.collect();
         let endpoints = endpoints.map_err(ErrorDetail::usage)?;
-        let pin = settings.pin.as_deref().map(str::parse).transpose();
+        let pins = settings.pin.as_deref().map(str::parse).transpose();
         let running = runtime.0.get()?;
         let _in_runtime = running.runtime.enter();
         Ok(Self(PerProcess::new(Arc::new(SharedNativeClient {
@@ -103,8 +106,7 @@ impl NativeClient {
             holder: settings.holder(default_holder)?,
             mailbox: Arc::clone(&running.mailbox),
             runtime: running.runtime.handle().clone(),
-            pin: pin.map_err(ErrorDetail::usage)?,
-            verifier: Mutex::new(None),
+            trust: Mutex::new(ClientTrust::new(pins.map_err(ErrorDetail::usage)?)),
         }))))
     }
 
@@ -196,6 +198,34 @@ impl NativeClient {
         Ok(())
     }
 
+    /// Adopts the client's cached chain, and refreshes that in the background. Returns `None` if
+    /// the chain is stale, and the caller should wait for `await_chain`. Otherwise returns the mark
+    /// of the trusted chain, and the reason if a new chain was refused.
+    fn follow_chain(&self) -> Result<Option<(Option<u64>, Option<String>)>, ErrorDetail> {
+        let shared = self.0.get()?;
+        let _in_runtime = shared.runtime.enter();
+        Ok(shared.client.trust_chain().now_or_never().map(|chain| {
+            let mut trust = lock(&shared.trust);
+            let refusal = trust.follow(&chain).err().map(|error| error.to_string());
+            (trust.mark(), refusal)
+        }))
+    }
+
+    /// Answers the ticket when the cached chain is fresh, or after at most a second.
+    fn await_chain(&self, ticket: Ticket) -> Result<(), ErrorDetail> {
+        let shared = Arc::clone(self.0.get()?);
+        self.0.get()?.runtime.spawn(async move {
+            shared.client.trust_chain().await;
+            shared.mailbox.post(ticket, Ok(String::new()));
+        });
+        Ok(())
+    }
+
+    /// Returns the trusted chain as JSON, with at most its `limit` newest bundles.
+    fn trusted_chain(&self, limit: Option<usize>) -> Result<String, ErrorDetail> {
+        Ok(lock(&self.0.get()?.trust).document(limit))
+    }
+
     /// Answers the ticket with a fresh certificate, which the lease keeps.
     fn certify(&self, lease: &NativeLease, ticket: Ticket) -> Result<(), ErrorDetail> {
         let shared = Arc::clone(self.0.get()?);
@@ -228,7 +258,7 @@ impl NativeClient {
 
     /// Verifies a certificate. The error has `needs_bundles` set if a fresh chain may help.
     fn verify(&self, token: &str, now_ms: u64) -> Result<NativeCertificate, ErrorDetail> {
-        self.0.get()?.verify(token, now_ms)
+        lock(&self.0.get()?.trust).verify(token, now_ms)
     }
 }
 

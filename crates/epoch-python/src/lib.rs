@@ -12,7 +12,7 @@
 //! | Subject | Files |
 //! | --- | --- |
 //! | Threads and forks | `runtime.rs` has the threads, and the mailbox for their results. `per_process.rs` keeps a forked child from its parent's values, and `sync.rs` has the locks. |
-//! | The client | `client.rs` wraps `epoch-client`. `cluster.rs` has its connection and the cluster's keys, and `holder.rs` the holder's name. |
+//! | The client | `client.rs` wraps `epoch-client`. `cluster.rs` has its connection, `trust.rs` the cluster's keys, and `holder.rs` the holder's name. |
 //! | A grant | `lease.rs`, from the acquire to the close. `attempt.rs` parses its task and attempt, and `steps.rs` resumes a detached grant. |
 //! | Guards | `certificate.rs` decides for the SQLite guard. `objects.rs` guards buckets and folders, and `transfer.rs` streams their content. |
 //! | Records | `records.rs` |
@@ -28,7 +28,7 @@
 //! | Connecting | The public names (`__init__.py`), the client (`_client.py`), arguments and variables (`_settings.py`), and a native client for each process (`_cluster.py`). |
 //! | Blocks | The `with` block (`_hold.py`), the decorator (`_fenced.py`), a block's share of a session (`_lease.py`), and the session, which outlasts the block while a transaction is open (`_session.py`). `_canceller.py` tells an async block of its loss. |
 //! | Grants | The grant (`_grant.py`), the caller's current ones (`_current.py`), barriers (`_barriers.py`), their connections from a pool (`_pools.py`) and scope templates (`_template.py`). |
-//! | Guarded writes | One write (`_write.py`) on any database (`_guard.py`), on PostgreSQL (`_guard_postgres.py`, `_fence_wait.py`) and on SQLite (`_guard_sqlite.py`, set up by `sqlite.py`). A write of one statement (`_guard_execute.py`, `_one_statement.py`). Admitted transactions (`_transactions.py`), their outcomes (`_commits.py`), and verifying in this process (`_verify.py`). |
+//! | Guarded writes | One write (`_write.py`) on any database (`_guard.py`), on PostgreSQL (`_guard_postgres.py`, `_fence_wait.py`) and on SQLite (`_guard_sqlite.py`, set up by `sqlite.py`). A write of one statement (`_guard_execute.py`, `_one_statement.py`). Admitted transactions (`_transactions.py`), their outcomes (`_commits.py`), verifying in this process (`_verify.py`), and the delivery of trust bundles to PostgreSQL (`_courier.py`). |
 //! | Database drivers | One file each, such as `_drivers/psycopg.py`. `_drivers/base.py` is their interface, and `_drivers/__init__.py` picks one. |
 //! | Records | Reading, listing and writing them (`_records.py`). |
 //! | Objects | A bucket or folder (`_objects/store.py`), a holder's objects (`_objects/granted.py`), and their content (`_objects/transfer.py`). |
@@ -58,6 +58,7 @@ mod runtime;
 mod steps;
 mod sync;
 mod transfer;
+mod trust;
 
 use std::collections::BTreeMap;
 

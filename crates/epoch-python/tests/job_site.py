@@ -86,6 +86,16 @@ class Site(contextlib.ExitStack):
                 node.send_signal(signal.SIGCONT)
             self.wait_for_service()
 
+    def restart_from(self, folder: str) -> None:
+        """Replaces the nodes by those whose data folders are in `folder`."""
+        for node in self._nodes.values():
+            node.kill()
+            node.wait()
+        (self.folder / "cluster").rename(self.folder / "replaced")
+        (self.folder / folder).rename(self.folder / "cluster")
+        for id in self._nodes:
+            self._start_node(id)
+
     def wait_for_service(self) -> None:
         with epochd.connect(deadline=PATIENCE) as client, client.grant("ready"):
             pass

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import sqlite3
 from contextlib import closing
 from typing import Any
@@ -15,15 +16,17 @@ import epochd
 
 
 def retire_signer(grant: epochd.Grant) -> None:
-    def keys() -> list[dict[str, Any]]:
-        return list(epochctl("key", "list")["keys"])
+    def keys(*flags: str) -> list[dict[str, Any]]:
+        return list(epochctl(*flags, "key", "list")["keys"])
 
     kid = json.loads(base64.urlsafe_b64decode(grant.certificate.split(".")[0] + "=="))["kid"]
     node = next(key["node"] for key in keys() if key["kid"] == kid)
     epochctl("key", "rotate", "--node", str(node))
     until(lambda: any(key["state"] == "aging" for key in keys()))
-    epochctl("key", "retire", kid)
-    until(lambda: all(key["kid"] != kid for key in keys()))
+    epochctl("key", "retire", "--", kid)
+    # Ask every node, because a client may read the bundles from any.
+    nodes = os.environ["EPOCHCTL_ENDPOINTS"].split(",")
+    until(lambda: all(key["kid"] != kid for node in nodes for key in keys(f"--endpoints={node}")))
 
 
 def test_a_holder_gets_a_fresh_certificate_when_its_key_is_retired(

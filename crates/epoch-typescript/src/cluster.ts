@@ -1,7 +1,7 @@
 // The state that a client shares with its grants: connections, the holder's name and certificate renewal.
 
 import { randomUUID } from 'node:crypto';
-import { CertificateWatch, jwtPart } from './certificates.js';
+import { CertificateWatch } from './certificates.js';
 import { nowMs, requireRealTicks } from './clock.js';
 import { HolderName } from './holder-name.js';
 import type { Settings } from './settings.js';
@@ -11,12 +11,11 @@ import { Fallback } from './transport/fallback.js';
 import { Gate } from './transport/gate.js';
 import { type Call, Pool } from './transport/pool.js';
 import type { Route } from './transport/route.js';
+import { ChainCache, type FetchPage, readChain } from './trust-chain.js';
 
 const CALLS_IN_FLIGHT_MAX = 128;
 /** A call whose deadline has passed in the queue still gets one try of this length. */
 const LAST_CHANCE_MS = 100;
-/** The most pages that `fetchChain` reads. A page has 32 trust bundles. */
-const CHAIN_PAGES_MAX = 1024;
 
 export class Cluster {
   readonly id: string = randomUUID();
@@ -26,6 +25,9 @@ export class Cluster {
   /** This fallback becomes active when a node refuses to open a session and acquire a scope in one call. */
   readonly plainOpens = new Fallback();
   readonly #gate = new Gate(CALLS_IN_FLIGHT_MAX);
+  readonly #fetchPage: FetchPage = async (after) =>
+    (await this.call<Awaited<ReturnType<FetchPage>>>({ method: 'GET', path: `/v1/bundle?after=${after}` })).body;
+  readonly chain = new ChainCache(this.#fetchPage);
   #servedMs = 0;
 
   constructor(
@@ -54,16 +56,7 @@ export class Cluster {
   }
 
   async fetchChain(): Promise<string> {
-    const chain = { bundles: [] as string[], statements: [] as string[] };
-    for (let page = 0, last = 0; page < CHAIN_PAGES_MAX; page++) {
-      const request = { method: 'GET', path: `/v1/bundle?after=${last}` } as const;
-      const { body } = await this.call<typeof chain & { sequence: number }>(request);
-      chain.bundles.push(...body.bundles);
-      chain.statements = [...new Set([...chain.statements, ...body.statements])];
-      last = Number(jwtPart(body.bundles.at(-1) ?? '', 1).sequence ?? Infinity);
-      if (last >= body.sequence) break;
-    }
-    return JSON.stringify(chain);
+    return JSON.stringify(await readChain(this.#fetchPage));
   }
 
   close(): void {

@@ -16,6 +16,7 @@ import type { Lease } from './lease.js';
 import { Session } from './session.js';
 import type { GrantRequest } from './settings.js';
 import { onAbort, polling } from './signals.js';
+import type { ChainDocuments } from './trust-chain.js';
 import { warn } from './warn.js';
 
 /**
@@ -155,6 +156,10 @@ export class Hold implements Lease {
 
   fetchChain(): Promise<string> {
     return this.#session.cluster.fetchChain();
+  }
+
+  currentChain(): Promise<ChainDocuments | undefined> {
+    return this.#session.cluster.chain.current();
   }
 
   loss(): GrantLost | undefined {

@@ -2,6 +2,7 @@
 
 import type { TaskAttempt } from './attempts/task.js';
 import type { EpochError, GrantLost } from './errors.js';
+import type { ChainDocuments } from './trust-chain.js';
 
 /** There is one `Lease` for each grant. It may come from another copy of the package. */
 export interface Lease {
@@ -50,6 +51,8 @@ export interface Lease {
   answer(challenge: string): Promise<string>;
   /** The trust bundles as JSON, as `epochctl key bundle` prints them. */
   fetchChain(): Promise<string>;
+  /** The cached trust bundles, if any are known. A lease from an older copy of the package lacks the method. */
+  currentChain?(): Promise<ChainDocuments | undefined>;
 
   /** Reads the clock, and returns the loss if the grant is lost. The block's end counts as a loss. */
   loss(): GrantLost | undefined;

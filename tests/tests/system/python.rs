@@ -114,6 +114,7 @@ async fn the_package_passes_its_suite() -> Result<()> {
     let mut python = Python::of(&cluster)?;
     python
         .command
+        .env("EPOCHD_BIN", binary("epochd")?)
         .env("EPOCHD_TEST_PIN", pin)
         .env("EPOCHD_TEST_ADMIN_URL", postgres.url("test", "python"))
         .env("EPOCHD_TEST_POOLER_URL", pooler.url("app", "python"))

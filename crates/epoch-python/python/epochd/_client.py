@@ -49,8 +49,9 @@ def connect(
 
     `ttl` is how long a grant outlives a worker that has died. `deadline` bounds each call to the
     cluster, retries included. With a `pin`, SQLite writes, object writes and bundle imports accept
-    only the pinned cluster's keys; without one, they trust the keys that the endpoints serve.
-    `guard_schema` is the schema in which the PostgreSQL guard is installed.
+    only the pinned cluster's keys; without one, they trust the keys that the endpoints serve. While
+    the root key is replaced, `pin` is a comma-separated list, oldest first. `guard_schema` is the
+    schema in which the PostgreSQL guard is installed.
 
     `task` and `attempt` are defaults for the client's grants, for a process that runs one job.
     """

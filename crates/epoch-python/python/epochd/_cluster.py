@@ -6,10 +6,12 @@ import dataclasses
 import os
 import socket
 import weakref
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 
 from . import _native, _settings
-from ._calls import Calls, calls
+from ._calls import Calls, calls, log
+from ._courier import Courier
 from ._errors import translated
 from ._reply import Reply
 from ._settings import Settings
@@ -29,6 +31,7 @@ class Cluster:
         #: The connections and engines (see `Driver.route`) whose PostgreSQL guard has the function
         #: `admit_at_once`.
         self.routes_at_once: weakref.WeakSet[object] = weakref.WeakSet()
+        self.courier = Courier(schema)
         self._follow_redirect()
         self._made = self._make()
 
@@ -53,6 +56,27 @@ class Cluster:
         ticket, chain = calls().expect()
         self.native.fetch_chain(ticket)
         return chain
+
+    async def follow_chain(self, result: Callable[[Future[str]], Awaitable[str]]) -> int | None:
+        """Adopts the trust bundles as they were at most 5 s ago, if the cluster answers.
+
+        Returns a mark that changes with the trusted chain, or None if there is no chain yet. Only
+        the first call after a pause waits for the cluster, and for at most a second.
+        """
+        native = self.native
+        if (followed := native.follow_chain()) is None:
+            ticket, checked = calls().expect()
+            native.await_chain(ticket)
+            await result(checked)
+            followed = native.follow_chain()
+        mark, refusal = followed or (None, None)
+        if refusal is not None:
+            log.warning(
+                "the cluster's trust bundles are refused: %s; if its root key was replaced, append "
+                "the new pin to the `pin` of connect()",
+                refusal,
+            )
+        return mark
 
     def replaced_by(self, task: str, number: int) -> Reply:
         """Queries for a higher attempt of `task`. The reply is its number, or "" if none exists."""

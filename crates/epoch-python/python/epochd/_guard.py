@@ -33,7 +33,7 @@ _BARRIER_RETRIES = 5
 
 
 class KeysImported(Exception):  # noqa: N818 - no error
-    """Makes `Guard.transaction` commit an import of keys, and begin a new transaction.
+    """Makes a `Guard` commit an import of keys, and begin a new transaction.
 
     Otherwise all other importers would wait until the application's transaction ends.
     """
@@ -47,10 +47,8 @@ class Guard(ABC):
     identity: TransactionIdentity | None = None
     #: Whether the admission is that of a `transaction` block.
     _is_block = False
-    #: Whether `_admit` may raise `KeysImported`.
+    #: Whether `_admit` and `_advance` may raise `KeysImported`.
     _may_begin_again = False
-    #: Whether `transaction` has already restarted after `KeysImported`.
-    _has_begun_again = False
 
     def __init__(self, driver: Driver, lease: Lease) -> None:
         self.driver = driver
@@ -74,9 +72,7 @@ class Guard(ABC):
     async def transaction(self, write: Write) -> AsyncIterator[Admission]:
         self._is_block = True
         if await self.driver.can_begin():
-            self._may_begin_again = not (
-                self._has_begun_again or self.lease.transactions.any_open()
-            )
+            self._may_begin_again = not self.lease.transactions.any_open()
             block = self.driver.transaction()
         else:
             block = await self._take_over("commit or roll it back first, or call admit() in it")
@@ -89,7 +85,7 @@ class Guard(ABC):
                 try:
                     admission = await self._admit_block(write, after_block)
                 except KeysImported:
-                    begins_again = self._has_begun_again = True
+                    begins_again = True
                     self._may_begin_again = False
                 else:
                     yield admission
@@ -204,12 +200,16 @@ class Guard(ABC):
         return await self._commit_barrier()
 
     async def _commit_barrier(self) -> bool:
-        async with self.driver.transaction(), self._all_or_nothing(None):
-            has_risen = await self._advance()
-            # Reload the ORM's objects before the commit. After the commit, the queries for that
-            # would begin a transaction that the application does not expect.
-            await self.driver.reload()
-            return has_risen
+        self._may_begin_again = not self.lease.transactions.any_open()
+        async with self.driver.transaction():
+            with suppress(KeysImported):
+                async with self._all_or_nothing(None):
+                    has_risen = await self._advance()
+                    # Reload the ORM's objects before the commit. After the commit, the queries for
+                    # that would begin a transaction that the application does not expect.
+                    await self.driver.reload()
+                    return has_risen
+        return await self._commit_barrier()
 
     async def advance_for_read(self) -> bool:
         """Raises the fence before a read on this connection.

@@ -47,10 +47,11 @@ async def _can_pipeline(guard: Guard) -> bool:
     A step must ask the cluster for a higher attempt, and an attempt that its job system gives up
     must roll back. A wait for one of the grant's open transactions must be bounded (`_fence_wait`).
     """
-    lease = guard.lease
+    driver, lease, cluster = guard.driver, guard.lease, guard.lease.cluster
     return (
-        guard.driver.can_pipeline()
-        and await guard.driver.route() in lease.cluster.routes_at_once
+        driver.can_pipeline()
+        and (route := await driver.route()) in cluster.routes_at_once
+        and not cluster.courier.is_due(route, await cluster.follow_chain(driver.result))
         and not lease.is_step
         and not (lease.attempt and lease.attempt.limit)
         and not lease.transactions.any_interactive()

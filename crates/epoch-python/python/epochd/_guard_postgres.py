@@ -117,6 +117,8 @@ def admit_values(write: Write) -> dict[str, Any]:
 class PostgresGuard(Guard):
     #: The trust bundles, if this call has imported them.
     _chain: str | None = None
+    #: The trust bundles that the courier has imported in the open transaction.
+    _delivered: str | None = None
     _has_renewed = False
     #: If the cluster was asked to answer the guard's challenge and that request failed, this is the
     #: error.
@@ -195,16 +197,31 @@ class PostgresGuard(Guard):
         if self._may_begin_again:
             raise KeysImported
 
+    async def _deliver_bundles(self, route: object) -> None:
+        """Gives the guard the cluster's newest trust bundle, even if the write needs none."""
+        cluster, courier = self.lease.cluster, self.lease.cluster.courier
+        if (mark := await cluster.follow_chain(self.driver.result)) is None:
+            return
+        if route not in courier.databases:
+            await self._set_certificate()
+        if not courier.is_due(route, mark):
+            return
+        chain = await courier.deliver(self.driver, courier.databases[route], cluster.native, mark)
+        if chain is not None and self._may_begin_again:
+            raise KeysImported
+        self._delivered = chain
+
     async def _present(self, name: str, arguments: str, **values: Any) -> Row:
         """Calls the guard's function `name` (admit or advance) with the certificate.
 
         This usually takes one round trip. It takes two if the client has not used this connection
         or engine before, or if the grant has so far been used only on other connections or engines.
-        A key import, a challenge or a wait for the fence takes more.
+        A new trust bundle, a challenge or a wait for the fence takes more.
         """
         route = await self.driver.route()
         self._set = self._found = None
         try:
+            await self._deliver_bundles(route)
             answer = await self._call_at_once(route, f"{name}_at_once{arguments}", values)
             answer = answer or await self._call_in_turn(route, name + arguments, values)
         except NotReady:
@@ -215,6 +232,7 @@ class PostgresGuard(Guard):
             raise
         *row, self._transaction_id, database, backend = answer
         self.identity = TransactionIdentity(database, backend)
+        self.lease.cluster.courier.databases[route] = database
         # Cache this connection or engine only if its guard has all optional functions. An older
         # guard is probed on each call, because it may be upgraded while the grant is held.
         if self._found is None or all(self._found[0]):
@@ -230,8 +248,8 @@ class PostgresGuard(Guard):
         """
         if self.lease.routes:
             return None
-        self._may_wait = route not in self.lease.cluster.routes_at_once
-        if self._may_wait:
+        self._may_wait = self._found is not None or route not in self.lease.cluster.routes_at_once
+        if self._may_wait and self._found is None:
             await self._set_certificate()
         if route not in self.lease.cluster.routes_at_once:
             return None
@@ -363,6 +381,7 @@ class PostgresGuard(Guard):
             routes.add(route)
         else:
             routes.discard(route)
+        self.lease.cluster.courier.databases[route] = identity[0]
         self.driver.learn_backend(identity[1])
         self._set = self.certificate
         self._found = _Installed(has_challenge, has_is_verified), TransactionIdentity(*identity)
@@ -396,9 +415,9 @@ class PostgresGuard(Guard):
         await self._roll_back()
         await self.driver.run("SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE")
         self._may_wait = True
-        if self._chain is not None:
+        if (chain := self._chain or self._delivered) is not None:
             # The rollback has also undone the import of keys, so repeat it.
-            await self._call(_IMPORT, chain=self._chain)
+            await self._call(_IMPORT, chain=chain)
         await self._call(_RECORD, detail=json.dumps(refusal.detail))
         await self.driver.run("COMMIT AND CHAIN")
 

@@ -20,6 +20,7 @@ async def verified(
     If its signing key is unknown, this fetches the trust bundles, and then if necessary a fresh
     certificate.
     """
+    await lease.cluster.follow_chain(result)
     certificate = lease.certificate()
     for has_bundles in (False, True):
         try:

@@ -12,6 +12,7 @@ import { EpochError, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { unlessAborted } from '../signals.js';
 import { kindOf } from '../values.js';
+import { Courier } from './courier.js';
 import type { BatchEnd, Statement } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { isRolledBack, redact, sqlState, translated } from './failures.js';
@@ -80,6 +81,8 @@ async function inBatch(
     return !lease.loss();
   };
   const sent = inTurn(lease, db, async () => {
+    const chain = await lease.currentChain?.();
+    if (chain && new Courier(db, lease.guardSchema).isDue(chain)) return undefined;
     const admission = admissionAtOnce(lease, db, write);
     const end = admission && (await batch({ admission, statement, begin }));
     if (end && 'error' in end) redact(end.error, String(admission.values.at(-1)));

@@ -4,6 +4,7 @@ import { Buffer } from 'node:buffer';
 import process from 'node:process';
 import { EpochError, GrantLost, NotReady, Refused, Unavailable, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
+import { Courier } from './courier.js';
 import type { Batch, Query } from './drivers/driver.js';
 import { redact, translated } from './failures.js';
 import type { Admission } from './types.js';
@@ -117,9 +118,12 @@ export class Guard {
   readonly #circumstances: Circumstances;
   readonly #schema: string;
   readonly #schemasAtOnce: Set<string>;
+  readonly #courier: Courier;
   #certificate: string;
   /** The trust bundles, if this call has imported them. */
   #chain: string | undefined;
+  /** The trust bundles that the courier has imported in the open transaction. */
+  #delivered: string | undefined;
   #hasRenewed = false;
   /** This database's refusal. It can differ from the lease's loss, which another guard may have caused. */
   #refusal: Refused | undefined;
@@ -133,6 +137,7 @@ export class Guard {
     this.#schema = `"${lease.guardSchema}"`;
     this.#schemasAtOnce = schemasAtOnce.get(circumstances.route) ?? new Set();
     schemasAtOnce.set(circumstances.route, this.#schemasAtOnce);
+    this.#courier = new Courier(circumstances.route, lease.guardSchema);
     this.#certificate = lease.certificate();
   }
 
@@ -172,7 +177,8 @@ export class Guard {
       await this.#query('SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE');
       await this.#setCertificate('true');
       // Import the trust bundles again, because the rollback may have undone the import.
-      if (this.#chain) await this.#import(this.#chain);
+      const chain = this.#chain ?? this.#delivered;
+      if (chain) await this.#import(chain);
       await this.#call('', `record_refusal($1::text::jsonb, ${CERTIFICATE})`, [JSON.stringify(error.detail)]);
       await this.#query('COMMIT AND CHAIN');
       error.recorded = true;
@@ -223,6 +229,7 @@ export class Guard {
     presented.add(this.#lease);
     const isKnown = isFirst && this.#schemasAtOnce.has(this.#schema);
     let installed = isKnown ? undefined : await this.#setCertificate();
+    if (await this.#deliverBundles()) installed = await this.#setCertificate();
     if (isFirst && this.#schemasAtOnce.has(this.#schema)) {
       const row = await this.#callAtOnce(scope, call, installed !== undefined);
       if (row) return row;
@@ -230,6 +237,31 @@ export class Guard {
     installed ??= await this.#setCertificate();
     const text = `${call.name}(${CERTIFICATE}, $1::text${call.rest})`;
     return this.#whenReady(scope, installed, (ready) => this.#call(call.columns, text, [scope, ...call.values], ready));
+  }
+
+  /**
+   * Gives the guard the cluster's newest trust bundle, even if this write does not need it. Returns whether a new
+   * transaction has begun.
+   */
+  async #deliverBundles(): Promise<boolean> {
+    const chain = await this.#lease.currentChain?.();
+    if (!chain || !this.#courier.isDue(chain)) return false;
+    const imported = await this.#courier.deliver(this.#query, chain);
+    if (!imported || !(await this.#commitImport())) {
+      this.#delivered = imported;
+      return false;
+    }
+    // Let the courier find that its import is stored, so that the next write need not.
+    await this.#deliverBundles();
+    return true;
+  }
+
+  /** Commits an import if the transaction has nothing else, because other importers are blocked until then. */
+  async #commitImport(): Promise<boolean> {
+    if (!this.#circumstances.isEmpty) return false;
+    await this.#query('COMMIT AND CHAIN');
+    await this.#limitIdleTime();
+    return true;
   }
 
   /**
@@ -241,7 +273,7 @@ export class Guard {
     const certificate = isSet ? CERTIFICATE : `$${values.push(this.#certificate)}::text`;
     const text = `${call.name}_at_once(${certificate}, $1::text${call.rest})`;
     const row = await this.#call(`${IDENTITY}, ${call.columns}`, text, values, this.#isSameTransaction());
-    if (row) this.identity = { database: String(row[0]), transactionId: String(row[1]) };
+    if (row) this.#identify(row);
     return row?.slice(2);
   }
 
@@ -281,11 +313,7 @@ export class Guard {
       }
     } else if (needsBundles && !this.#chain) {
       await this.#import(await this.#lease.fetchChain());
-      // Commit the import at once if possible, because other importers are blocked until it commits.
-      if (this.#circumstances.isEmpty) {
-        await this.#query('COMMIT AND CHAIN');
-        await this.#limitIdleTime();
-      }
+      await this.#commitImport();
     } else if (needsBundles && !this.#hasRenewed) {
       // The import did not help, so the certificate's key was retired. If no fresh certificate can be
       // fetched, the guard refuses the old one.
@@ -314,11 +342,17 @@ export class Guard {
       ${SET_CERTIFICATE}`;
     const row = await this.#select(columns, `WHERE ${condition}`, [this.#certificate]);
     if (!row) throw new EndedEarly();
-    const [database, transactionId, hasChallenges, hasIsVerified, hasAtOnce] = row;
-    this.identity = { database: String(database), transactionId: String(transactionId) };
+    this.#identify(row);
+    const [hasChallenges, hasIsVerified, hasAtOnce] = row.slice(2);
     if (hasAtOnce === true) this.#schemasAtOnce.add(this.#schema);
     else this.#schemasAtOnce.delete(this.#schema);
     return { hasChallenges: hasChallenges === true, hasIsVerified: hasIsVerified === true };
+  }
+
+  /** Takes the identity from a row that begins with the columns of `IDENTITY`. */
+  #identify([database, transactionId]: unknown[]): void {
+    this.identity = { database: String(database), transactionId: String(transactionId) };
+    this.#courier.learn(this.identity.database);
   }
 
   #isSameTransaction(): string {

@@ -1,0 +1,140 @@
+// Delivers the cluster's newest trust bundle to PostgreSQL guards, which fetch nothing themselves.
+//
+// A write needs an import only if the guard lacks its key. Without a delivery, the guard would keep trusting a retired
+// key for as long as the writers use other keys.
+//
+// Invariant: a delivery neither fails the transaction that it runs in, nor waits for another importer. That transaction
+// may still roll back. So a delivery counts only when a later transaction finds that the guard has the bundle.
+
+import { nowMs } from '../clock.js';
+import type { ChainDocuments } from '../trust-chain.js';
+import { warn } from '../warn.js';
+import type { Query } from './drivers/driver.js';
+
+/** The pause after another importer was in the way, or the connection failed. */
+const PAUSE_MS_UNDECIDED = 5000;
+/** The pause after a refusal. The guard's owner may add a pin or a privilege at any time. */
+const PAUSE_MS_REFUSED = 60_000;
+/** The pause after a success. A restore of the database may bring an older bundle back. */
+const PAUSE_MS_DELIVERED = 300_000;
+/** Above this many guards, those whose pause is over are forgotten. */
+const GUARDS_MAX = 1024;
+/**
+ * The SQLSTATEs of a lock time-out, a serialization failure, a deadlock and a read-only transaction. The outcome is
+ * empty if the transaction has ended meanwhile.
+ */
+const UNDECIDED = /^(55P03|40001|40P01|25006|$)/;
+/** The SQLSTATE class of the guard's refusals. */
+const REFUSAL = 'ZE';
+
+// A DO block takes no parameters and returns nothing, so a setting carries both. The block is needed because it
+// catches the error in the server. postgres.js fails a transaction after any error, even one inside a savepoint.
+const STORE = `SELECT (pg_catalog.set_config('epochd.bundles', $1::text, true) <> ''
+  AND pg_catalog.has_language_privilege('plpgsql', 'USAGE'))::text`;
+const importInto = (schema: string) => `DO $$
+DECLARE
+  lock_timeout text := pg_catalog.current_setting('lock_timeout');
+  outcome text;
+BEGIN
+  BEGIN
+    PERFORM pg_catalog.set_config('lock_timeout', '50ms', true);
+    outcome := CASE WHEN "${schema}".import_bundles(pg_catalog.current_setting('epochd.bundles')::jsonb)
+      THEN 'imported' ELSE 'known' END;
+    PERFORM pg_catalog.set_config('lock_timeout', lock_timeout, true);
+  EXCEPTION WHEN OTHERS OR query_canceled THEN
+    outcome := SQLSTATE || ' ' || SQLERRM;
+  END;
+  PERFORM pg_catalog.set_config('epochd.bundles', outcome, true);
+END $$`;
+const OUTCOME = `SELECT pg_catalog.json_build_array(
+  coalesce(pg_catalog.current_setting('epochd.bundles', true), ''), pg_catalog.txid_current()::text)::text`;
+
+/** The state of one chain's delivery to one guard. */
+interface Attempted {
+  repeatAtMs: number;
+  /** The id of the transaction that has imported the chain. */
+  importer?: string;
+  wasRefused?: boolean;
+}
+
+/** The database behind each pool or connection. Deliveries are counted by database, so a new connection costs none. */
+const databases = new WeakMap<object, string>();
+/** For each chain, its deliveries by schema and database. */
+const deliveries = new WeakMap<ChainDocuments, Map<string, Attempted>>();
+
+/** The deliveries to the guard in one schema, behind one pool or connection. */
+export class Courier {
+  constructor(
+    readonly route: object,
+    readonly schema: string,
+  ) {}
+
+  learn(database: string): void {
+    databases.set(this.route, database);
+  }
+
+  /** Whether the guard may lack the chain. */
+  isDue(chain: ChainDocuments): boolean {
+    const last = deliveries.get(chain)?.get(this.#key);
+    return !last || last.repeatAtMs <= nowMs();
+  }
+
+  /** Imports the chain in the open transaction. Resolves to the imported text if the guard has changed. */
+  async deliver(query: Query, chain: ChainDocuments): Promise<string | undefined> {
+    const { newest, whole } = chain;
+    const delivery = this.#delivery(chain);
+    // Pause first, so that concurrent writes do not all deliver.
+    delivery.repeatAtMs = nowMs() + PAUSE_MS_UNDECIDED;
+    // The newest bundle is usually enough, and the guard would parse every bundle of a chain.
+    let text = newest;
+    let [outcome, transaction] = await this.#import(query, text);
+    if (outcome.startsWith(REFUSAL) && whole !== newest) {
+      text = whole;
+      [outcome, transaction] = await this.#import(query, text);
+    }
+    if (outcome === 'imported') {
+      Object.assign(delivery, { importer: transaction, repeatAtMs: -Infinity });
+      return text;
+    }
+    if (outcome === 'known') {
+      delivery.repeatAtMs = transaction === delivery.importer ? -Infinity : nowMs() + PAUSE_MS_DELIVERED;
+    } else if (!UNDECIDED.test(outcome)) {
+      delivery.repeatAtMs = nowMs() + PAUSE_MS_REFUSED;
+      if (!delivery.wasRefused) this.#warn(outcome);
+      delivery.wasRefused = true;
+    }
+    return undefined;
+  }
+
+  get #key(): string {
+    return `${this.schema} ${databases.get(this.route) ?? ''}`;
+  }
+
+  #delivery(chain: ChainDocuments): Attempted {
+    const guards = deliveries.get(chain) ?? new Map<string, Attempted>();
+    deliveries.set(chain, guards);
+    const last = guards.get(this.#key);
+    if (last) return last;
+    if (guards.size >= GUARDS_MAX) {
+      for (const [key, { repeatAtMs }] of guards) if (repeatAtMs <= nowMs()) guards.delete(key);
+    }
+    const delivery = { repeatAtMs: -Infinity };
+    guards.set(this.#key, delivery);
+    return delivery;
+  }
+
+  /** Resolves to `imported`, `known` or the error, and the id of the transaction. */
+  async #import(query: Query, text: string): Promise<[string, string]> {
+    if ((await query(STORE, [text])) !== 'true') return ['this role lacks USAGE on the language plpgsql', ''];
+    await query(importInto(this.schema));
+    return JSON.parse(String(await query(OUTCOME))) as [string, string];
+  }
+
+  #warn(cause: string): void {
+    const name = databases.get(this.route)?.replace(/ \d+$/, '') ?? '';
+    warn(
+      `the guard of the database ${name} has not taken the cluster's trust bundles, and may still trust a retired ` +
+        `key: ${cause}`,
+    );
+  }
+}
