@@ -1,5 +1,6 @@
 //! Tokens and permissions for workers. Each is given only once, so a later run does not restore
-//! what an operator has taken away.
+//! what an operator has taken away. If a worker's prefix is narrowed, the wider permission that an
+//! earlier run gave is taken back.
 
 use std::str::FromStr;
 
@@ -106,44 +107,91 @@ impl Run<'_> {
 
     pub(crate) async fn admit_workers(&self, client: &Client) -> Result {
         for worker in &self.goal.workers {
-            self.admit_worker(client, worker).await?;
+            self.permit(client, worker).await?;
+            self.take_back_wider(client, worker).await?;
+            self.give_token(client, worker).await?;
         }
         Ok(())
     }
 
-    async fn admit_worker(&self, client: &Client, worker: &Worker) -> Result {
+    async fn permit(&self, client: &Client, worker: &Worker) -> Result {
         let name = worker.principal.as_str();
         let prefix = &worker.prefix;
-        let permitted = Fact::Permitted(name, prefix);
-        if !self.store.knows(permitted).await? {
-            let known = principal(client, name).await?;
-            let mut held = known
-                .permissions
-                .iter()
-                .flat_map(|permission| &permission.verbs);
-            if held.any(|verb| verb == "operate") {
-                return Err(Refusal::WorkerOperates(name.to_owned()).into());
+        let (is_given, next) = self.permission_record(name, prefix).await?;
+        if is_given {
+            return Ok(());
+        }
+        let held = principal(client, name).await?.permissions;
+        if held.iter().any(|permission| allows(permission, "operate")) {
+            return Err(Refusal::WorkerOperates(name.to_owned()).into());
+        }
+        // Keep the existing verbs, because a new permission replaces the one with the same prefix.
+        let same = held.iter().find(|permission| permission.prefix == *prefix);
+        let mut verbs = same.map(other_verbs).unwrap_or_default();
+        verbs.extend(VERBS.map(str::to_owned));
+        set_verbs(client, name, prefix, verbs).await?;
+        self.store.remember(next).await?;
+        self.changed(format!(
+            "let {name} acquire the scopes that begin with {prefix:?}"
+        ));
+        Ok(())
+    }
+
+    /// Takes back what earlier runs have permitted on a prefix that is wider than the worker's.
+    async fn take_back_wider(&self, client: &Client, worker: &Worker) -> Result {
+        let name = worker.principal.as_str();
+        let held = principal(client, name).await?.permissions;
+        for permission in self.unlisted(worker, &held) {
+            let prefix = &permission.prefix;
+            if !worker.prefix.starts_with(prefix)
+                || !self.store.knows(Fact::Permitted(name, prefix)).await?
+            {
+                continue;
             }
-            // Keep the existing verbs, because a new permission replaces the one with the same
-            // prefix.
-            let same = known
-                .permissions
-                .into_iter()
-                .filter(|permission| permission.prefix == *prefix);
-            let mut verbs: Vec<_> = same.flat_map(|permission| permission.verbs).collect();
-            verbs.retain(|verb| !VERBS.contains(&verb.as_str()));
-            verbs.extend(VERBS.map(str::to_owned));
-            let request = v1::GrantPermissionRequest {
-                principal: name.to_owned(),
-                prefix: Some(prefix.clone()),
-                verbs,
-            };
-            client.grant_permission(request).await?;
-            self.store.remember(permitted).await?;
+            // Record the change first. If the run is killed in between, or a restore brings the
+            // permission back, the next run still finds the permission in the cluster.
+            if let (true, next) = self.permission_record(name, prefix).await? {
+                self.store.remember(next).await?;
+            }
+            set_verbs(client, name, prefix, other_verbs(permission)).await?;
             self.changed(format!(
-                "let {name} acquire the scopes that begin with {prefix:?}"
+                "took back {name}'s permission for the scopes that begin with {prefix:?}"
             ));
         }
+        Ok(())
+    }
+
+    /// The permissions by which the worker may acquire scopes that no `--worker` gives it.
+    fn unlisted<'p>(&self, worker: &Worker, held: &'p [v1::Permission]) -> Vec<&'p v1::Permission> {
+        let is_listed = |permission: &v1::Permission| {
+            self.goal.workers.iter().any(|listed| {
+                listed.principal == worker.principal
+                    && permission.prefix.starts_with(&listed.prefix)
+            })
+        };
+        held.iter()
+            .filter(|permission| allows(permission, "acquire") && !is_listed(permission))
+            .collect()
+    }
+
+    /// Returns whether the last change that a run made was to give this permission, and the fact that
+    /// records the next change.
+    async fn permission_record<'f>(
+        &self,
+        name: &'f str,
+        prefix: &'f str,
+    ) -> Result<(bool, Fact<'f>)> {
+        let mut next = Fact::Permitted(name, prefix);
+        let mut changes = 0;
+        while self.store.knows(next).await? {
+            changes += 1;
+            next = Fact::PermissionChanged(name, prefix, changes);
+        }
+        Ok((changes % 2 == 1, next))
+    }
+
+    async fn give_token(&self, client: &Client, worker: &Worker) -> Result {
+        let name = worker.principal.as_str();
         if !self.store.knows(Fact::TokenAdded(name)).await? {
             let entry = worker.token_entry();
             self.add_token(client, name, &entry).await?;
@@ -156,18 +204,28 @@ impl Run<'_> {
     /// Adds a token to the cluster. The token is in the key store before it becomes valid, and
     /// repeating this changes nothing.
     async fn add_token(&self, client: &Client, name: &str, entry: &str) -> Result {
-        let request = v1::AddTokenRequest {
+        let hash = hash_of(&self.store.make_token(entry).await?);
+        let labelled = |label| v1::AddTokenRequest {
             principal: name.to_owned(),
-            label: TOKEN_LABEL.to_owned(),
-            hash: hash_of(&self.store.make_token(entry).await?),
+            label,
+            hash: hash.clone(),
             ttl: None,
         };
-        client.add_token(request).await?;
-        Ok(())
+        let mut added = client.add_token(labelled(TOKEN_LABEL.to_owned())).await;
+        // The cluster may have a token from a key store that was lost. Keep that token, because
+        // workers still use it.
+        if added
+            .as_ref()
+            .is_err_and(|error| error.reason() == Some(Reason::RequestIdReused))
+        {
+            let label = format!("{TOKEN_LABEL}-{hash:.8}");
+            added = client.add_token(labelled(label)).await;
+        }
+        Ok(added.map(drop)?)
     }
 
     /// Warns if a worker has lost the token or the permission that it was given. An operator or a
-    /// restore may have removed them.
+    /// restore may have removed them. Also warns if the worker may acquire other scopes.
     pub(crate) async fn check_worker(
         &self,
         survey: &Survey,
@@ -184,14 +242,20 @@ impl Run<'_> {
             )));
         }
         let covers = |permission: &v1::Permission| {
-            worker.prefix.starts_with(&permission.prefix)
-                && permission.verbs.iter().any(|verb| verb == "acquire")
+            worker.prefix.starts_with(&permission.prefix) && allows(permission, "acquire")
         };
         if !known.permissions.iter().any(covers) {
             (self.report)(Event::Warning(format!(
                 "{name} may no longer acquire under {:?}, and is not permitted again: see `epochctl \
                  permission grant`",
                 worker.prefix
+            )));
+        }
+        for permission in self.unlisted(worker, &known.permissions) {
+            (self.report)(Event::Warning(format!(
+                "{name} may also acquire the scopes that begin with {:?}, which no --worker names: \
+                 to end that, see `epochctl permission revoke`",
+                permission.prefix
             )));
         }
         Ok(())
@@ -216,6 +280,35 @@ impl Run<'_> {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+fn allows(permission: &v1::Permission, verb: &str) -> bool {
+    permission.verbs.iter().any(|held| held == verb)
+}
+
+/// The permission's verbs that only an operator gives.
+fn other_verbs(permission: &v1::Permission) -> Vec<String> {
+    let mut verbs = permission.verbs.clone();
+    verbs.retain(|verb| !VERBS.contains(&verb.as_str()));
+    verbs
+}
+
+/// Replaces the principal's permission on `prefix`. Without verbs, removes that permission.
+async fn set_verbs(client: &Client, name: &str, prefix: &str, verbs: Vec<String>) -> Result {
+    let principal = name.to_owned();
+    let prefix = Some(prefix.to_owned());
+    if verbs.is_empty() {
+        let request = v1::RevokePermissionRequest { principal, prefix };
+        client.revoke_permission(request).await?;
+    } else {
+        let request = v1::GrantPermissionRequest {
+            principal,
+            prefix,
+            verbs,
+        };
+        client.grant_permission(request).await?;
+    }
+    Ok(())
 }
 
 /// Returns a principal's tokens and permissions. Both are empty if the cluster does not know the
