@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use epoch_core::EncodingError;
+use epoch_core::{EncodingError, error_chain};
 use epochd_machine::{IssuerKeys, TokenIssuer};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Certificate, Client, StatusCode, Url, redirect};
 use serde::Deserialize;
 use serde_json::Value;
+use tokio::task::spawn_blocking;
 
 use crate::claims::shown;
 use crate::keys::{self, KeySetError};
@@ -39,7 +40,7 @@ pub enum KeyFetchError {
     CaEncoding(#[from] EncodingError),
     #[error("the CA is not a certificate in PEM")]
     CaNotPem,
-    #[error("the CAs cannot be loaded; install ca-certificates, or give --issuer-ca")]
+    #[error("the system's CAs cannot be loaded; install ca-certificates")]
     Client(#[source] reqwest::Error),
     #[error(transparent)]
     Cancelled(#[from] tokio::task::JoinError),
@@ -58,6 +59,18 @@ pub enum KeyFetchError {
 pub enum IssuerDocumentError {
     #[error(transparent)]
     Request(#[from] reqwest::Error),
+    #[error("{0}; if the issuer has a private CA, give that with --issuer-ca")]
+    Connection(String),
+    #[error(
+        "{why}; with this node's --issuer-credentials, a private CA of the issuer must be in {}",
+        ca.display()
+    )]
+    ConnectionWithCredentials { why: String, ca: PathBuf },
+    #[error("as Kubernetes' API server: {as_api_server}; as a public issuer: {as_public}")]
+    NeitherServer {
+        as_api_server: String,
+        as_public: String,
+    },
     #[error("it answers {0}: every node needs a valid token for it (--issuer-credentials)")]
     Denied(StatusCode),
     #[error("it answers {0}, and no redirect is followed")]
@@ -92,6 +105,10 @@ impl IssuerDocumentError {
 ///
 /// This is a setting of the node and not part of a rule, so that no rule can choose which file is sent
 /// as a token, which server receives it, or which CA authenticates that server.
+///
+/// In the folder of a pod's service account, `ca.crt` is the CA of the API server, and a cloud
+/// publishes its clusters' keys on another server. Such a server is asked as if this setting were
+/// absent, so it never gets the token.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct IssuerCredentials {
@@ -144,18 +161,70 @@ async fn discover(
 ) -> Result<IssuerKeys, KeyFetchError> {
     let name = issuer.name.as_str();
     let own = credentials.iter().find(|given| given.issuer == name);
-    let folder = own.map(|own| own.folder.clone());
-    let ca = issuer.source.ca.to_vec();
     let url = discovery_url(name)?;
-    let is_local = is_loopback(&url);
-    // Build the client in a blocking task, because that reads files.
-    let building = tokio::task::spawn_blocking(move || client(ca, folder.as_deref(), is_local));
-    let client = building.await??;
-
-    let document = get(&client, &url).await.map_err(|error| error.at(&url))?;
+    let caller = Caller {
+        ca: issuer.source.ca.to_vec(),
+        credentials: own.map(|own| own.folder.clone()),
+        is_local: is_loopback(&url),
+    };
+    let document = caller.get(&url).await?;
     let url = key_set_url(&document, name, &url).map_err(|error| error.at(&url))?;
-    let key_set = get(&client, &url).await.map_err(|error| error.at(&url))?;
+    let key_set = caller.get(&url).await?;
     keys::parse_set(&key_set).map_err(|error| IssuerDocumentError::KeySet(error).at(&url))
+}
+
+/// How this node calls one issuer.
+#[derive(Debug, Clone)]
+struct Caller {
+    /// The CA of the issuer's rules. If it is empty, the system's CAs are trusted.
+    ca: Vec<u8>,
+    /// The folder of the issuer's [`IssuerCredentials`], which overrides `ca`.
+    credentials: Option<PathBuf>,
+    is_local: bool,
+}
+
+impl Caller {
+    async fn get(&self, url: &Url) -> Result<Vec<u8>, KeyFetchError> {
+        let answer = get(&self.client().await?, url).await;
+        let (Err(IssuerDocumentError::Connection(why)), Some(folder)) =
+            (&answer, &self.credentials)
+        else {
+            return answer.map_err(|error| error.at(url));
+        };
+        let why = why.clone();
+        if !is_service_account(folder).await? {
+            let ca = folder.join("ca.crt");
+            return Err(IssuerDocumentError::ConnectionWithCredentials { why, ca }.at(url));
+        }
+        let anonymous = Self {
+            credentials: None,
+            ..self.clone()
+        };
+        let answer = get(&anonymous.client().await?, url).await;
+        answer.map_err(|error| {
+            let neither = IssuerDocumentError::NeitherServer {
+                as_api_server: why,
+                as_public: error_chain(&error),
+            };
+            neither.at(url)
+        })
+    }
+
+    /// Builds the client in a blocking task, because that reads files.
+    async fn client(&self) -> Result<Client, KeyFetchError> {
+        let Self {
+            ca,
+            credentials,
+            is_local,
+        } = self.clone();
+        spawn_blocking(move || client(ca, credentials.as_deref(), is_local)).await?
+    }
+}
+
+/// Whether the kubelet has filled `folder`. It puts the file `namespace` beside the token.
+async fn is_service_account(folder: &Path) -> Result<bool, KeyFetchError> {
+    let file = folder.join("namespace");
+    Ok(spawn_blocking(move || file.exists()).await?)
 }
 
 fn discovery_url(issuer: &str) -> Result<Url, KeyFetchError> {
@@ -189,7 +258,7 @@ fn is_loopback(url: &Url) -> bool {
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-/// Builds the HTTP client. A new one is built for each fetch, because Kubernetes replaces the
+/// Builds the HTTP client. A new one is built for each request, because Kubernetes replaces the
 /// credential files.
 fn client(
     mut ca: Vec<u8>,
@@ -240,7 +309,12 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<Certificate>, KeyFetchError> {
 
 async fn get(client: &Client, url: &Url) -> Result<Vec<u8>, IssuerDocumentError> {
     let sent = client.get(url.clone()).send().await;
-    let mut response = sent.map_err(reqwest::Error::without_url)?;
+    let mut response = match sent.map_err(reqwest::Error::without_url) {
+        Err(error) if error.is_connect() => {
+            return Err(IssuerDocumentError::Connection(error_chain(&error)));
+        }
+        sent => sent?,
+    };
     match response.status() {
         StatusCode::OK => {}
         status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {

@@ -88,7 +88,7 @@ impl Api {
             Ok(keys) => return Ok(keys),
             Err(error) => format!(
                 "node {} cannot fetch its keys: {error:#}; check the address, or give the issuer's \
-                 CA (--issuer-ca) or its keys (--keys)",
+                 keys (--keys)",
                 self.node.id
             ),
         };

@@ -68,13 +68,45 @@ async fn a_nodes_token_goes_only_to_its_issuer_under_its_own_ca() -> Result<()> 
         &rig.put(json!({"issuer": issuer.url, "ca": issuer.ca}))
             .await?,
         400,
-        "certificate",
+        "ca.crt",
     )?;
     fs::write(folder.path().join("ca.crt"), &issuer.ca)?;
     rig.put(json!({"issuer": issuer.url})).await?.ok()?;
     let sent = [&issuer, &rig.issuer].map(|it| it.requests("Bearer of-the-node"));
     // A background fetch may follow the operator's fetch at once.
     assert!(matches!(sent, [2..=4, 0]), "{sent:?}");
+    rig.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
+async fn a_clouds_issuer_is_asked_without_the_token_of_the_nodes_service_account() -> Result<()> {
+    let (cloud, api_server) = (
+        LocalIssuer::start(true).await?,
+        LocalIssuer::start(true).await?,
+    );
+    let folder = tempfile::tempdir()?;
+    fs::write(folder.path().join("token"), "of-the-node")?;
+    fs::write(folder.path().join("ca.crt"), &api_server.ca)?;
+    let setting = format!("{}={}", cloud.url, folder.path().display());
+    let mut rig = IdentityRig::start(1, &["--issuer-credentials", &setting]).await?;
+    cloud.publish(&[&rig.key]);
+    let rule = json!({"name": "cloud", "issuer": cloud.url, "ca": cloud.ca});
+    // In a folder that an operator has filled, ca.crt is the only CA of the issuer.
+    let refused = rig.put(rule.clone()).await?;
+    says(&refused, 400, "ca.crt")?;
+    assert!(says(&refused, 400, "--issuer-ca").is_err());
+
+    fs::write(folder.path().join("namespace"), "epochd")?;
+    says(
+        &rig.put(json!({"issuer": cloud.url})).await?,
+        400,
+        "--issuer-ca",
+    )?;
+    rig.put(rule).await?.ok()?;
+    rig.principal(&rig.token(json!({"iss": cloud.url}))?)
+        .await?;
+    assert_eq!(cloud.requests("of-the-node"), 0);
     rig.cluster.unharmed()
 }
 
