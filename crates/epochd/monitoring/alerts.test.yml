@@ -85,6 +85,7 @@ tests:
     input_series:
       - { series: 'up{job="epochd",instance="a"}', values: 1x40 }
       - { series: 'epochd_waiting{job="epochd",instance="a"}', values: 1x3 stale _x15 1x20 }
+      - { series: 'epochd_waiting{job="waiting-epochd",instance="a"}', values: 1x3 stale _x15 1x20 }
       - { series: 'epochd_is_leader{job="epochd",node="1"}', values: 1x40 }
       - { series: 'epochd_voters{job="epochd",node="1"}', values: 3x20 2x20 }
       - { series: 'epochd_tolerated_failures{job="epochd",node="1"}', values: 0x8 1x11 0x20 }
@@ -99,6 +100,20 @@ tests:
         expr: *firing
         exp_samples:
           - { labels: '{alertname="EpochdNoFailureTolerated",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdNodeWaiting"}', value: 1 }
+
+  - name: a waiting node with a self-signed certificate answers only the scrape that verifies none
+    interval: 1m
+    input_series:
+      - { series: 'up{job="epochd",instance="a"}', values: 1x10 }
+      - { series: 'up{job="epochd",instance="b"}', values: 0x10 }
+      - { series: 'up{job="waiting-epochd",instance="b"}', values: 1x10 }
+      - { series: 'epochd_waiting{job="waiting-epochd",instance="b"}', values: 1x10 }
+    promql_expr_test:
+      - eval_time: 6m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="EpochdNodeDown"}', value: 1 }
           - { labels: '{alertname="EpochdNodeWaiting"}', value: 1 }
 
   - name: disks, tokens and bundles fire before they run out

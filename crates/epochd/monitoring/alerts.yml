@@ -52,7 +52,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped."
-          description: "Start the node. If its host is gone, replace it with epochctl cluster form --replace."
+          description: "Start the node. If its host is gone, or it runs with an empty data folder, replace it with epochctl cluster form --replace."
           runbook: runbook.md#one-node-is-lost
 
       - alert: EpochdVoterUnreachable
@@ -77,8 +77,9 @@ groups:
           description: "Stop no node. Run epochctl status: it says what to do."
           runbook: runbook.md#no-failure-is-tolerated
 
+      # With the default TLS, only the scrape of /metrics/waiting reaches such a node: see metrics.md.
       - alert: EpochdNodeWaiting
-        expr: epochd_waiting == 1
+        expr: max by (instance) (epochd_waiting) == 1
         for: 5m
         labels:
           severity: warning

@@ -37,6 +37,8 @@ pub(crate) fn client_router(node: &Arc<Node>, others: Routes) -> Router {
 pub(crate) fn admin_router(node: &Arc<Node>, page: Router<Api>) -> Router {
     Router::new()
         .route(METRICS.name, axum::routing::get(metrics))
+        // A waiting node has a metric here. A member answers too, so that its scrape does not fail.
+        .route("/metrics/waiting", axum::routing::get(async || ""))
         .merge(page)
         .with_state(Api::new(node))
 }

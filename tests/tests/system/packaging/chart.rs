@@ -81,6 +81,9 @@ async fn prometheus_trusts_the_certificate_from_cert_manager_and_has_the_alerts(
     ensure!(names.contains(&json!("*.a-epochd.b.svc")));
     assert_eq!(certificate["ipAddresses"], json!(["192.0.2.1"]));
     assert_eq!(scraper["ca"]["secret"]["name"], certificate["secretName"]);
+    let unverified = &objects["ServiceMonitor/a-epochd"]["spec"]["endpoints"][1];
+    assert_eq!(unverified["path"], "/metrics/waiting");
+    assert_eq!(unverified["authorization"], Value::Null);
     let alerting = mentioning(&objects, "No node of {{ $labels.job }}");
     assert_eq!(alerting, ["PrometheusRule/a-epochd"]);
     Ok(())

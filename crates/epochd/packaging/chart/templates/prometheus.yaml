@@ -27,6 +27,14 @@ spec:
       relabelings:
         # The alert rules need one job for each cluster, with a name that starts with epochd.
         - { action: replace, targetLabel: job, replacement: epochd/{{ .Release.Namespace }}/{{ $name }} }
+    # A waiting node may have only a self-signed certificate. So this scrape verifies none, and sends no token.
+    - port: admin
+      path: /metrics/waiting
+      scheme: https
+      interval: 60s
+      tlsConfig: { insecureSkipVerify: true }
+      relabelings:
+        - { action: replace, targetLabel: job, replacement: waiting-epochd/{{ .Release.Namespace }}/{{ $name }} }
 {{- end }}
 {{- if .Values.prometheus.rules }}
 ---
