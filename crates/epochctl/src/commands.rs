@@ -25,6 +25,7 @@ mod object;
 mod permission;
 mod proof;
 mod record;
+mod restart_pods;
 mod run;
 mod scope;
 mod session;

@@ -37,6 +37,9 @@ spec:
   replicas: 3
   # If pods started one at a time, the first pod would wait for a quorum forever.
   podManagementPolicy: Parallel
+  # Kubernetes' rolling update would stop a pod while another is down. The CronJob below restarts the pods
+  # instead. The null removes Kubernetes' default.
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
   # A ready node may still be catching up. Give it time before an upgrade stops the next.
   minReadySeconds: 10
   selector:
@@ -143,3 +146,69 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: { storage: 10Gi }
+---
+# The template of the Job that restarts outdated pods. It stops a node only once the cluster tolerates that.
+# These objects have the chart's names, so that the chart can take them over.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: epochd-restart
+  namespace: epochd
+spec:
+  suspend: true
+  schedule: "@yearly"
+  jobTemplate:
+    spec:
+      backoffLimit: 0
+      activeDeadlineSeconds: 900
+      template:
+        spec:
+          restartPolicy: Never
+          serviceAccountName: epochd-form
+          enableServiceLinks: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            seccompProfile: { type: RuntimeDefault }
+          containers:
+            - name: restart
+              image: epochd
+              command: [epochctl, cluster, restart-pods]
+              args: [epochd, --ca=/etc/epochd/tls/ca.crt]
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: { drop: [ALL] }
+              volumeMounts:
+                - { name: ca, mountPath: /etc/epochd/tls, readOnly: true }
+          volumes:
+            - name: ca
+              secret:
+                secretName: epochd-tls
+                items: [{ key: ca.crt, path: ca.crt }]
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: epochd-form
+  namespace: epochd
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: epochd-form
+  namespace: epochd
+rules:
+  - { apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [epochd-operator] }
+  - { apiGroups: [apps], resources: [statefulsets], verbs: [get], resourceNames: [epochd] }
+  - { apiGroups: [""], resources: [pods], verbs: [get, delete] }
+  - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: epochd-form
+  namespace: epochd
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: epochd-form }
+subjects:
+  - { kind: ServiceAccount, name: epochd-form, namespace: epochd }

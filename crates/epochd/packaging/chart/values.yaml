@@ -17,8 +17,8 @@ clusterDomain: cluster.local
 replicas: 3
 
 # Each worker gets a token in the Secret NAME-worker-WORKER, and may acquire and read the scopes with its
-# prefix. A prefix has no wildcards, but "*" alone covers all scopes. Removing an entry revokes nothing: use
-# `epochctl permission`.
+# prefix. A prefix has no wildcards, but "*" alone covers all scopes. Narrowing a prefix takes the wider
+# permission back. Any other change, or removing an entry, revokes nothing: use `epochctl permission`.
 workers:
   - name: worker
     prefix: jobs/
@@ -50,9 +50,9 @@ tls:
     issuerRef: {}
 
 forming:
-  # How long a Job waits for the nodes. It tries three times.
+  # How long a Job waits for the nodes. It tries three times, except for the Job that restarts the pods.
   waitSeconds: 600
-  # When to renew server certificates that expire soon.
+  # When to renew certificates that expire soon.
   renewSchedule: "17 3 * * *"
   # When to replace nodes that lost their volume, such as "*/10 * * * *". Default: only on your command.
   replaceSchedule: ""
@@ -101,6 +101,7 @@ podSecurityContext:
   seccompProfile: { type: RuntimeDefault }
 
 # The API server's issuer, if workers log in as service accounts. The nodes then get a token to fetch its keys.
+# They send that token only to the API server, and not to a cloud's public issuer.
 serviceAccountIssuer: ""
 # Any other setting of `epochd serve`, such as {name: EPOCHD_LOG, value: debug}, and the files that it needs.
 extraEnv: []

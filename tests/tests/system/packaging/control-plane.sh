@@ -13,6 +13,14 @@ has() { same "$(field "$1" "$2")" "$3"; }
 # Runs the block number $2, by default the first, of the section $1 of kubernetes.md.
 follow() { eval "$(printed kubernetes "${2:-1}" operate/kubernetes.md "$1")"; }
 
+# The last release whose StatefulSet had Kubernetes' rolling update.
+ROLLING_RELEASE=3661a94a
+# Unpacks that release's crates/ into the folder release/, but only its packaging and monitoring.
+unpack_release() {
+    mkdir -p release
+    git -C "$checkout" archive $ROLLING_RELEASE crates/epochd/{packaging,monitoring} | tar -C release -x
+}
+
 step "the control plane starts"
 openssl genrsa -out accounts.key 2048
 echo admin,admin,admin,system:masters >tokens.csv
@@ -42,7 +50,7 @@ await test -s certs/apiserver.crt
 await kubectl get --raw /readyz
 kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 \
     --controllers statefulset,job,cronjob,disruption,endpoint,serviceaccount,garbagecollector \
-    --controllers pvc-protection,persistentvolume-binder --pvclaimbinder-sync-period 1s \
+    --controllers namespace,pvc-protection,persistentvolume-binder --pvclaimbinder-sync-period 1s \
     --flex-volume-plugin-dir plugins &>logs/controllers.log &
 kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0 &>logs/scheduler.log &
 python3 "$STAND_INS/kubelet.py" &>logs/kubelet.log &

@@ -52,7 +52,11 @@ nothing_is_formed() {
 }
 
 restore() {
+    local peer_ca
+    peer_ca=$(secret keys peer-ca.pem)
     follow 'Restore a backup' 3
+    test "$(secret keys peer-ca.pem)" != "$peer_ca"
+    same "$(kubectl exec -n epochd epochd-0 -- cat /var/lib/epochd/tls/peer-ca.pem)" "$(secret keys peer-ca.pem)"
     same "$(ctl record get kept)" 'the record'
     same "$(ctl key pin)" "$pin"
     worker_gets_a_grant
@@ -63,6 +67,44 @@ has_backup_after() {
     local newest
     newest=$(kubectl exec -n epochd epochd-0 -- ls /var/lib/epochd-backups | grep backup | tail -n 1)
     [[ $newest > epochd-$1 ]]
+}
+
+# Prints the uids of the nodes' pods, except that of the pod number $1.
+other_pods() { field pods "$NODE_PODS | map(select(.metadata.name != \"epochd-$1\").metadata.uid) | join(\" \")"; }
+all_are_ready() { has pods "$NODE_PODS | map(.status.conditions[] | select(.type == \"Ready\").status) | add" TrueTrueTrue; }
+# Checks which pods have the StatefulSet's current template. $1 has their numbers, such as 02, or is "-".
+are_current() {
+    local revision
+    revision=$(field statefulset/epochd .status.updateRevision)
+    has pods "$NODE_PODS | map(.metadata | select(.labels[\"controller-revision-hash\"] == \"$revision\").name[-1:]) | add // \"-\"" "$1"
+}
+
+# Leaves the pod number $1 without a host. Jobs can still run on the hosts of the other two.
+take_down() {
+    local hosts
+    kubectl cordon --selector kubernetes.io/hostname >/dev/null
+    mapfile -t hosts < <(field pods "$NODE_PODS | .[] | select(.metadata.name != \"epochd-$1\").spec.nodeName")
+    kubectl uncordon "${hosts[@]}" >/dev/null
+    kubectl delete -n epochd "pod/epochd-$1"
+}
+
+# Deletes the namespace, and follows the page. With the argument `ca`, the operator has kept the clients' CA.
+namespace_comes_back() {
+    rm -f client-ca.pem client-ca-key.pem
+    follow 'What to keep'
+    secret worker-worker worker-worker.token >old.token
+    kubectl delete namespace epochd
+    follow Install
+    if [[ ${1:-} == ca ]]; then follow 'If the namespace is lost'; else secret ca client-ca.pem >client-ca.pem; fi
+    restore
+    refused NotFound kubectl get -n epochd secret/epochd-root-key
+    from_outside --ca client-ca.pem --token-file old.token run jobs/old --holder worker --ttl 10s -- true
+}
+
+# Runs epochctl against the Service, as a client in another namespace would.
+from_outside() {
+    unshare --mount sh -c 'mount --bind hosts /etc/hosts && exec "$@"' - \
+        epochctl --endpoints epochd-client.epochd.svc:7600 "$@"
 }
 
 step "helm install alone gives a cluster that grants, in three zones"
@@ -148,9 +190,7 @@ has secret/epochd-worker-team-b '.data | keys[]' worker-team-b.token
 step "a service account logs in"
 ctl identity put pods --issuer "$issuer" --audience epochd --subject 'system:serviceaccount:epochd:*' --principal pod
 kubectl create token -n epochd default --audience epochd >pod.token
-mount --bind hosts /etc/hosts
-epochctl --endpoints "epochd-client.epochd.svc:7600" --ca <(secret ca client-ca.pem) --token-file pod.token whoami | grep pod
-umount /etc/hosts
+from_outside --ca <(secret ca client-ca.pem) --token-file pod.token whoami | grep pod
 
 step "with two volumes lost, nothing is formed, and the survivor's state is restored"
 lose_volumes 1 2
@@ -171,10 +211,72 @@ lose_volumes 1
 follow 'Replace a node'
 upgrade --wait >/dev/null
 
+step "a deleted namespace comes back from a backup and the root key, and the clients' CA if it was kept"
+namespace_comes_back
+namespace_comes_back ca
+
+step "a Job replaces both CAs"
+peer_ca=$(secret keys peer-ca.pem)
+follow 'Certificates and monitoring' 1
+test "$(secret keys peer-ca.pem)" != "$peer_ca"
+secret ca client-ca.pem >both.pem
+follow 'Certificates and monitoring' 2
+from_outside --ca both.pem --token-file old.token whoami
+refused certificate from_outside --ca client-ca.pem --token-file old.token whoami
+
 step "without its volumes and Secrets, the cluster is gone"
 follow Uninstall 1
 follow Uninstall 2
 follow Install
 new_pin=$(ctl key pin)
 test "$new_pin" != "$pin"
+worker_gets_a_grant
+
+step "from the last chart with a rolling update on, an upgrade with any one pod down stops no ready pod"
+follow Uninstall 1
+unpack_release
+helm install epochd release/crates/epochd/packaging/chart -n epochd --wait --set image.repository=epochd,image.tag=new >/dev/null
+for ordinal in 0 1 2; do
+    take_down $ordinal
+    ready=$(other_pods $ordinal)
+    refused "epochd-$ordinal is not ready" upgrade --wait --set "forming.waitSeconds=8,podAnnotations.round=r$ordinal"
+    same "$(other_pods $ordinal)" "$ready"
+    are_current $ordinal
+    worker_gets_a_grant
+    kubectl uncordon --selector kubernetes.io/hostname >/dev/null
+    await all_are_ready
+done
+
+step "without an answer from the cluster, no pod stops"
+secret operator operator.token >operator.token
+mkdir wrong && echo wrong-token >wrong/operator.token
+put operator wrong/operator.token
+ready=$(other_pods none)
+await has statefulset/epochd .status.availableReplicas 3
+refused 'the cluster gives no answer' job restart
+same "$(other_pods none)" "$ready"
+put operator operator.token
+
+step "the upgrade ends once all pods are back, with the steps of identity.md"
+upgrade --no-hooks --set forming.waitSeconds=600 >/dev/null
+eval "$(printed kubernetes 1 operate/identity.md)" >/dev/null
+are_current 012
+ctl identity put pods --issuer "$ISSUER" --audience epochd --subject 'system:serviceaccount:epochd:*' --principal pod
+
+step "a wrong value breaks only one pod, and a rollback mends it"
+await has statefulset/epochd .status.availableReplicas 3
+ready=$(other_pods 2)
+refused 'epochd-2 is not ready' upgrade --set-json 'extraEnv=[{"name": "EPOCHD_ALLOW_PLAINTEXT", "value": "perhaps"}]' \
+    --set forming.waitSeconds=20
+helm rollback epochd -n epochd --wait
+same "$(other_pods 2)" "$ready"
+are_current 012
+worker_gets_a_grant
+
+step "a cluster of one node restarts too"
+follow Uninstall 1
+follow Uninstall 2
+helm install epochd ./epochd-*-chart.tgz -n epochd --wait --set image.repository=epochd,replicas=1 >/dev/null
+follow Upgrade 2
+are_current 0
 worker_gets_a_grant

@@ -13,7 +13,8 @@ runs_binary_of() {
 }
 
 step "the old image forms a cluster, as its manual said"
-cp "$checkout/crates/epochd/packaging/kubernetes.yaml" new/*-chart.tgz .
+unpack_release
+cp release/crates/epochd/packaging/kubernetes.yaml new/*-chart.tgz .
 kubectl create namespace epochd
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 -subj /CN=epochd \
     -addext 'subjectAltName=DNS:*.epochd.epochd.svc' -addext basicConstraints=CA:FALSE \
@@ -39,9 +40,11 @@ runs_binary_of "$old_binaries"
 ctl permission grant ops --prefix kept --verbs acquire,read
 write_data
 
-step "the StatefulSet rolls to the new image, and keeps the data"
+step "the Job gives the pods the new image, and the data stays"
 export IMAGE=epochd:new REPOSITORY=epochd
-eval "$(printed kubernetes 1 operate/upgrade.md)"
+cp "$checkout/crates/epochd/packaging/kubernetes.yaml" .
+follow 'Run epochctl' 2
+follow "$SECTION" 1
 runs_binary_of "$binaries"
 check_data
 # Each node was stopped once, and exited with 0.
@@ -62,19 +65,18 @@ epochd join "$(ctl member add "$(addresses epochd-2)" -o json | jq -r .join_toke
 seed epochd-2 cluster/node4
 await ctl member promote 4
 ctl key retire --node 3
-kubectl rollout status -n epochd statefulset/epochd
+kubectl wait -n epochd pod/epochd-2 --for=condition=Ready --timeout=2m
 check_data
 
 step "the chart takes the cluster over, with its own certificate"
 : >exits
-follow "$SECTION"
+follow "$SECTION" 2
 same "$(grep -- '-epochd ' exits | paste -sd ,)" 'epochd-2-epochd 0,epochd-1-epochd 0,epochd-0-epochd 0'
 same "$(member_ids)" 1,2,4
 check_data
 
 step "the chart's Job replaces a node of that cluster"
 kubectl delete -n epochd pvc/data-epochd-1 pod/epochd-1
-follow 'Run epochctl' 2
 follow 'Replace a node'
 same "$(member_ids)" 1,4,5
 check_data

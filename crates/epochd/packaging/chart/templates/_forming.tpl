@@ -3,13 +3,15 @@ The spec of a Job that runs `epochctl cluster form`. Takes a dict:
   root         the chart's context
   makesTicket  first make the ticket, without which no node's pod starts
   replaces     also replace nodes that lost their volume
+  restartArgs  run `epochctl cluster restart-pods` instead, with these further arguments
 */}}
 {{- define "epochd.formingJob" -}}
 {{- $name := include "epochd.name" .root -}}
 {{- $values := .root.Values -}}
 {{- $tlsSecret := include "epochd.tlsSecret" .root -}}
 {{- $labels := dict "app.kubernetes.io/name" "epochd-form" "app.kubernetes.io/instance" .root.Release.Name -}}
-backoffLimit: 2
+{{- /* The restarting command tries every call again by itself. */ -}}
+backoffLimit: {{ empty .restartArgs | ternary 2 0 }}
 {{- if not .makesTicket }}
 # The deadline keeps a Job whose pod cannot start from acting days later, and from blocking its schedule.
 activeDeadlineSeconds: {{ mul 3 $values.forming.waitSeconds | add 300 }}
@@ -40,12 +42,18 @@ template:
         resources: {{ toJson $values.forming.resources }}
     {{- end }}
     containers:
-      - name: form
+      - name: {{ empty .restartArgs | ternary "form" "restart" }}
         {{- include "epochd.container" .root | nindent 8 }}
-        command: [epochctl, cluster, form]
+        command: [epochctl, cluster, {{ empty .restartArgs | ternary "form" "restart-pods" }}]
         args:
-          - --keys=kubernetes:{{ $name }}
           - --wait={{ int $values.forming.waitSeconds }}s
+          {{- if $tlsSecret }}
+          - --ca=/etc/epochd/tls/ca.crt
+          {{- end }}
+          {{- range .restartArgs }}
+          - {{ . }}
+          {{- else }}
+          - --keys=kubernetes:{{ $name }}
           {{- if .replaces }}
           - --replace
           {{- end }}
@@ -53,15 +61,14 @@ template:
           {{- /* Kubernetes expands $(NAME) in arguments. */}}
           - {{ printf "--worker=%s=%s" .name .prefix | replace "$" "$$" | quote }}
           {{- end }}
-          {{- if $tlsSecret }}
-          - --ca=/etc/epochd/tls/ca.crt
-          {{- else }}
+          {{- if not $tlsSecret }}
           {{- range include "epochd.sharedNames" .root | splitList " " }}
           - {{ print "--name=" . | quote }}
           {{- end }}
           {{- end }}
           {{- range until (int $values.replicas) }}
           - {{ $name }}-{{ . }}.{{ include "epochd.domain" $.root }}
+          {{- end }}
           {{- end }}
         resources: {{ toJson $values.forming.resources }}
     {{- if $tlsSecret }}

@@ -1,7 +1,7 @@
 {{- $name := include "epochd.name" . -}}
 {{- $spec := include "epochd.formingJob" (dict "root" . "makesTicket" true) -}}
-# Forms the cluster, and adds nodes and workers. This Job is not a Helm hook: with --wait, Helm runs hooks
-# only once the nodes are ready, and the nodes need this Job to become ready.
+# Forms the cluster, and adds nodes and workers. This Job is not a Helm hook: a tool that waits for the pods
+# runs hooks only once the nodes are ready, and the nodes need this Job to become ready.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -26,7 +26,7 @@ metadata:
 spec:
   {{- $spec | nindent 2 }}
 ---
-# Renews server certificates.
+# Renews the nodes' certificates.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

@@ -28,18 +28,25 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, patch]
-    resourceNames: [{{ $name }}-keys]
+    resourceNames: [{{ $name }}-ca, {{ $name }}-keys]
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get]
     resourceNames:
-      - {{ $name }}-ca
       - {{ $name }}-operator
       - {{ $name }}-root-key
       - {{ $name }}-ticket
       {{- range .Values.workers }}
       - {{ $name }}-worker-{{ .name }}
       {{- end }}
+  # The remaining rules are for `epochctl cluster restart-pods`.
+  {{- $pods := list }}
+  {{- range until (int .Values.replicas) }}
+  {{- $pods = printf "%s-%d" $name . | append $pods }}
+  {{- end }}
+  - { apiGroups: [apps], resources: [statefulsets], verbs: [get], resourceNames: [{{ $name }}] }
+  - { apiGroups: [""], resources: [pods], verbs: [get, delete], resourceNames: {{ toJson $pods }} }
+  - { apiGroups: [""], resources: [pods/eviction], verbs: [create], resourceNames: {{ toJson $pods }} }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -12,6 +12,9 @@ spec:
   replicas: {{ int .Values.replicas }}
   # If pods started one at a time, the first pod would wait for a quorum forever.
   podManagementPolicy: Parallel
+  # Kubernetes' rolling update would stop a pod while another is down. The Job in restarts.yaml restarts the
+  # pods instead. The null removes Kubernetes' default in a client-side apply.
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
   # Cluster DNS may cache a pod's old address this long. Until then, an upgrade stops no other pod.
   minReadySeconds: 30
   selector:

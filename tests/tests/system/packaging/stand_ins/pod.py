@@ -20,6 +20,8 @@ from containers import GATEWAY, Container, Mount, connect, ip, send_signal
 
 # As in most clusters, each pod gets a new address, and the old address stops answering.
 ADDRESS_NUMBERS = itertools.count(10)
+# The pause before a container that has ended starts again. The kubelet's first pause is as long.
+BACK_OFF_SECONDS = 10
 PROBES = ("startupProbe", "livenessProbe", "readinessProbe")
 # The kubelet's probes verify no certificate.
 PROBE_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -41,6 +43,7 @@ class Pod:
         self.containers: list[Object] = spec.get("initContainers", []) + spec["containers"]
         self.process = self.start()
         self.has_ended = False
+        self.start_at: float | None = None
         self.kill_at: float | None = None
         self.reported: tuple[str, bool] | None = None
 
@@ -67,7 +70,11 @@ class Pod:
     def advance(self, is_deleted: bool) -> None:
         if self.has_ended:
             return
-        if (code := self.process.poll()) is not None:
+        if self.start_at is not None and not is_deleted:
+            if time.monotonic() >= self.start_at:
+                self.start_at = None
+                self.process = self.start()
+        elif (code := self.process.poll()) is not None:
             self.handle_exit(code, is_deleted)
         elif is_deleted:
             self.stop()
@@ -83,7 +90,9 @@ class Pod:
         if not is_deleted and (has_next or self.pod["spec"]["restartPolicy"] == "Always"):
             if has_next:
                 del self.containers[0]
-            self.process = self.start()
+            else:
+                self.report("Running", False, {"waiting": {"reason": "CrashLoopBackOff"}})
+            self.start_at = time.monotonic() + (0 if has_next else BACK_OFF_SECONDS)
             return
         self.has_ended = True
         ip(f"netns delete {self.address}")
