@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ConstantBuilder};
 use epoch_core::{
-    CachedVerifier, Certificate, Pin, StatementError, Trust, TrustError, VerifyError,
+    CachedVerifier, Certificate, Pin, Pins, StatementError, Trust, TrustError, VerifyError,
 };
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -80,9 +80,22 @@ impl TrustFollower {
         pin: Pin,
         settings: TrustSettings,
     ) -> Result<Self, TrustFileError> {
+        Self::start_with_pins(client, pin.into(), settings).await
+    }
+
+    /// Like [`start`](Self::start), with a list of pins. The follower goes on to a later pin once
+    /// the cluster has that root key, and then refuses the earlier ones.
+    ///
+    /// # Errors
+    /// The same errors as [`start`](Self::start).
+    pub async fn start_with_pins(
+        client: Client,
+        pins: Pins,
+        settings: TrustSettings,
+    ) -> Result<Self, TrustFileError> {
         let trust = match &settings.file {
-            Some(path) => store::load(pin, path)?,
-            None => Trust::new(pin),
+            Some(path) => store::load(pins, path)?,
+            None => Trust::with_pins(pins),
         };
         // A secret, mostly random key for the cache's hash.
         let hash_key = Uuid::new_v4().into_bytes();
@@ -121,6 +134,17 @@ impl TrustFollower {
         // Ignore errors: if the task has ended, no newer keys will come.
         drop(fetched.wait_for(|last| *last >= number).await);
         self.verifier().verify(token, now_ms)
+    }
+
+    /// Continues under other pins of the same cluster, and fetches the chain at once. If the pin in
+    /// use is not among them, certificates verify again after that fetch.
+    ///
+    /// # Errors
+    /// The pins are another cluster's.
+    pub fn repin(&self, pins: Pins) -> Result<(), TrustError> {
+        self.verifier().repin(pins)?;
+        self.shared.refetch.request_now();
+        Ok(())
     }
 
     /// Returns the underlying verifier, for guards and for callers that cannot wait for a fetch.

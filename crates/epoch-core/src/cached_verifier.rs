@@ -9,6 +9,7 @@ use siphasher::sip::SipHasher13;
 use crate::certificate::Certificate;
 use crate::jws::TextKind;
 use crate::keys::KeySet;
+use crate::pins::Pins;
 use crate::signed_bundle::SignedBundle;
 use crate::statement::StatementError;
 use crate::sync::lock;
@@ -109,6 +110,15 @@ impl CachedVerifier {
     /// The same errors as [`Verifier::adopt`].
     pub fn adopt(&self, chain: &[SignedBundle]) -> Result<bool, TrustError> {
         self.change(|verifier| verifier.adopt(chain))
+    }
+
+    /// Like [`Verifier::repin`]. Clears the cache.
+    ///
+    /// # Errors
+    /// The same errors as [`Verifier::repin`].
+    pub fn repin(&self, pins: Pins) -> Result<(), TrustError> {
+        self.change(|verifier| verifier.repin(pins).map(|()| true))
+            .map(|_always| ())
     }
 
     /// Like [`Verifier::adopt_statement`]. Clears the cache if the statement was adopted.

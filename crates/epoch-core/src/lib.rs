@@ -87,7 +87,7 @@
 //! | --- | --- |
 //! | The fencing decision | `decide.rs` admits, replays or refuses a write; the PostgreSQL guard repeats it in SQL. It compares a fence (`fence.rs`) and an intent (`intent.rs`). `refusal.rs` has its refusals, and `barrier.rs` barriers and their receipts. |
 //! | Certificates | `claims.rs` and `validity.rs` have the claims. `verify.rs` checks the signatures, `verify/claims.rs` the claims, and `verify/error.rs` lists what can fail. The result is in `certificate.rs`. `cached_verifier.rs` remembers results. |
-//! | Trust | `pin.rs` is a resource's trust anchor. `bundle.rs` is a trust bundle, `signed_bundle.rs` says who must sign it, and `trust.rs` how a verifier adopts it; `trust_error.rs` has their errors. `trust/stored.rs` keeps trust across restarts. |
+//! | Trust | `pin.rs` is a resource's trust anchor, and `pins.rs` a list of them. `bundle.rs` is a trust bundle, `signed_bundle.rs` says who must sign it, and `trust.rs` how a verifier adopts it; `trust_error.rs` has their errors. `trust/stored.rs` keeps trust across restarts. |
 //! | Other signed texts | Operators' statements (`statement.rs`), and nodes' offers of new keys (`key_offer.rs`). |
 //! | Proof of possession | `proof.rs` verifies a proof, and `proof/replay.rs` refuses its second use. `thumbprint.rs` reads the holder's public key. |
 //! | Keys | `keys.rs` has public keys and key sets. Private keys need the feature `sign`: a node's (`sign.rs`), a holder's (`holder_key.rs`), and the root key with its file (`root_key.rs`). |
@@ -130,6 +130,7 @@ mod key_offer;
 mod keys;
 mod name;
 mod pin;
+mod pins;
 mod proof;
 mod reason;
 mod refusal;
@@ -190,6 +191,7 @@ pub use name::{
     Principal, SCOPE_BYTES_MAX, Scope, TASK_BYTES_MAX, Task,
 };
 pub use pin::{Pin, PinError};
+pub use pins::{PINS_MAX, Pins, PinsError};
 pub use proof::{
     PROOF_BYTES_MAX, PROOF_JTI_BYTES_MAX, PROOF_TYPE, PROOF_WINDOW_MS_DEFAULT,
     PROOFS_REMEMBERED_DEFAULT, Presented, ProofError, ProofVerifier, UsedProof,

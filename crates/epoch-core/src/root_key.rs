@@ -242,21 +242,42 @@ impl RootKey {
         issued_at_s: u64,
         keys: Vec<BundleKey>,
     ) -> Result<SignedBundle, RootKeyError> {
-        let pin = Pin {
-            cluster: current.terms().cluster,
-            root: current.terms().root.clone(),
+        self.check_pin(&current.terms().pin())?;
+        self.sign_replacement(current, issued_at_s, keys)
+    }
+
+    /// Like [`sign_next`](Self::sign_next), but `current` may name another root key of the same
+    /// cluster. This key takes that one's place.
+    ///
+    /// # Errors
+    /// `current` is of another cluster or an earlier incarnation, `issued_at_s` is before its time
+    /// of issue, or the keys are out of bounds.
+    pub fn sign_replacement(
+        &self,
+        current: &Bundle,
+        issued_at_s: u64,
+        keys: Vec<BundleKey>,
+    ) -> Result<SignedBundle, RootKeyError> {
+        let terms = BundleTerms {
+            root: self.key.verifying_key().clone(),
+            ..current.next(issued_at_s, keys.clone())?.terms().clone()
         };
-        if pin != self.pin() {
-            let found = pin.to_string();
-            let expected = self.pin().to_string();
-            return Err(RootKeyError::OtherPin { found, expected });
-        }
-        let found = current.terms().incarnation;
+        self.check_pin(&terms.pin())?;
+        let found = terms.incarnation;
         if found < self.incarnation {
             let known = self.incarnation;
             return Err(RootKeyError::IncarnationVoid { found, known });
         }
-        self.sign(&current.next(issued_at_s, keys)?)
+        self.sign(&Bundle::new(terms, keys)?)
+    }
+
+    fn check_pin(&self, pin: &Pin) -> Result<(), RootKeyError> {
+        if *pin == self.pin() {
+            return Ok(());
+        }
+        let found = pin.to_string();
+        let expected = self.pin().to_string();
+        Err(RootKeyError::OtherPin { found, expected })
     }
 
     /// Signs an operator's statement, and returns its text.

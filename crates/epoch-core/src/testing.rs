@@ -71,9 +71,14 @@ pub(crate) fn incarnation(n: u8) -> Incarnation {
 pub(crate) const ROOT: u8 = 100;
 
 pub(crate) fn pin() -> Pin {
+    pin_of(ROOT)
+}
+
+/// The cluster's pin, if this key is its root key.
+pub(crate) fn pin_of(key_number: u8) -> Pin {
     Pin {
         cluster: cluster(),
-        root: public_key(ROOT),
+        root: public_key(key_number),
     }
 }
 

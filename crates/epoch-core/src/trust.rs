@@ -3,20 +3,26 @@
 //! Invariant: the trusted bundle is only ever replaced by a newer one, which the root key or a
 //! majority of its predecessor's nodes has signed. So the chain may come from anyone. Otherwise
 //! whoever serves it could add a key, or bring a retired one back.
+//!
+//! Invariant: with several pins, a bundle under a later pin replaces any bundle under an earlier
+//! one, and the earlier pins are then forgotten. Ranks are not compared across pins, because the
+//! thief of an old root key could have signed any rank.
 
 mod stored;
 
 pub use self::stored::{StoredTrustError, TRUST_BYTES_MAX};
 use crate::bundle::Bundle;
 use crate::pin::Pin;
+use crate::pins::Pins;
 use crate::signed_bundle::SignedBundle;
 use crate::statement::{Statement, StatementError, StatementKind};
 use crate::trust_error::TrustError;
 
-/// A pin, the newest bundle adopted under it, and the operator's statement for guards, if any.
+/// The pins, the newest bundle adopted under the first of them, and the operator's statement for
+/// guards, if any.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trust {
-    pin: Pin,
+    pins: Pins,
     bundle: Option<SignedBundle>,
     statement: Option<SignedStatement>,
 }
@@ -41,17 +47,39 @@ impl Trust {
     /// Trust that has seen no bundle yet.
     #[must_use]
     pub fn new(pin: Pin) -> Self {
+        Self::with_pins(pin.into())
+    }
+
+    /// Like [`new`](Self::new), for a resource that must follow a replacement of the root key.
+    #[must_use]
+    pub fn with_pins(pins: Pins) -> Self {
         Self {
-            pin,
+            pins,
             bundle: None,
             statement: None,
         }
     }
 
-    /// The trust anchor.
+    /// The trust anchor in use.
     #[must_use]
     pub fn pin(&self) -> &Pin {
-        &self.pin
+        self.pins.first()
+    }
+
+    /// The pin in use, and the pins that may follow it.
+    #[must_use]
+    pub fn pins(&self) -> &Pins {
+        &self.pins
+    }
+
+    /// Continues under other pins. If they include the pin in use, the bundle and the statement
+    /// stay, and the pins before it are ignored. Otherwise trust starts anew.
+    #[must_use]
+    pub fn repinned(self, pins: Pins) -> Self {
+        match pins.starting_at(&self.pin().root) {
+            Some(pins) if pins.first() == self.pin() => Self { pins, ..self },
+            Some(_) | None => Self::with_pins(pins),
+        }
     }
 
     /// The newest bundle adopted.
@@ -77,12 +105,23 @@ impl Trust {
     /// not newer than the current one. Returns whether it adopted a bundle. After an error, nothing
     /// has changed.
     ///
+    /// A chain under a later pin must be given from its first bundle. That pin is then in use, and
+    /// the earlier pins and their statement are dropped.
+    ///
     /// # Errors
     /// The chain is empty or has an invalid link. [`TrustError::Rollback`] if its newest bundle is
     /// older than the current one. [`TrustError::Fork`] if it has a different bundle of the current
     /// rank.
     pub fn adopt(&mut self, chain: &[SignedBundle]) -> Result<bool, TrustError> {
         let newest = chain.last().ok_or(TrustError::EmptyChain)?.bundle();
+        if let Some(pins) = self.pins.starting_at(&newest.terms().root)
+            && pins != self.pins
+        {
+            let mut next = Self::with_pins(pins);
+            next.adopt(chain)?;
+            *self = next;
+            return Ok(true);
+        }
         if let Some(current) = self.bundle() {
             let offered = newest.rank();
             let current = current.rank();
@@ -95,18 +134,18 @@ impl Trust {
         for signed in chain {
             self.check_cluster(signed.bundle())?;
             match last.map(SignedBundle::bundle) {
-                None => signed.check_first(&self.pin.root)?,
+                None => signed.check_first(&self.pin().root)?,
                 Some(last) if !adopted && signed.bundle().rank() <= last.rank() => {
                     let rank = last.rank();
                     if signed.bundle().rank() == rank && signed.bundle() != last {
                         // Verify the signatures first, so that a made-up text cannot be reported as
                         // a fork.
-                        signed.check_known(&self.pin.root)?;
+                        signed.check_known(&self.pin().root)?;
                         return Err(TrustError::Fork { rank });
                     }
                     continue;
                 }
-                Some(last) => signed.check_successor(last, &self.pin.root)?,
+                Some(last) => signed.check_successor(last, &self.pin().root)?,
             }
             last = Some(signed);
             adopted = true;
@@ -119,7 +158,7 @@ impl Trust {
 
     fn check_cluster(&self, bundle: &Bundle) -> Result<(), TrustError> {
         let found = bundle.terms().cluster;
-        let expected = self.pin.cluster;
+        let expected = self.pins.cluster();
         if found == expected {
             return Ok(());
         }
@@ -132,7 +171,7 @@ impl Trust {
     /// # Errors
     /// The statement does not verify at `now_ms`, or is not for guards.
     pub fn adopt_statement(&mut self, text: &str, now_ms: u64) -> Result<bool, StatementError> {
-        let statement = Statement::verify(text, &self.pin, now_ms)?;
+        let statement = Statement::verify(text, self.pin(), now_ms)?;
         if statement.kind() == StatementKind::Clock {
             return Err(StatementError::ForTheCluster);
         }

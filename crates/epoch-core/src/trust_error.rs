@@ -24,7 +24,10 @@ pub enum TrustError {
         expected: ClusterId,
     },
     /// The bundle names another root key.
-    #[error("the bundle names the root key {found}, expected {expected}; check the pin")]
+    #[error(
+        "the bundle names the root key {found}, expected {expected}; check the pin. If the root \
+         key was replaced, give both pins, the older one first"
+    )]
     OtherRoot {
         /// The root key that the bundle names.
         found: KeyId,

@@ -12,6 +12,7 @@ use crate::id::{ClusterId, Incarnation};
 use crate::json;
 use crate::jws::{JwsError, SignedText, TextKind};
 use crate::keys::{KeyId, KeySet, VerifyingKey};
+use crate::pins::Pins;
 use crate::signed_bundle::SignedBundle;
 use crate::statement::StatementError;
 use crate::trust::Trust;
@@ -134,6 +135,23 @@ impl Verifier {
             KeySource::Plain(_) => Err(TrustError::NotPinned),
             KeySource::Pinned(trust) => trust.adopt(chain),
         }
+    }
+
+    /// Continues under other pins of the same cluster: see [`Trust::repinned`].
+    ///
+    /// # Errors
+    /// Fails if this verifier has a plain key set, or the pins are another cluster's.
+    pub fn repin(&mut self, pins: Pins) -> Result<(), TrustError> {
+        let KeySource::Pinned(trust) = &mut self.source else {
+            return Err(TrustError::NotPinned);
+        };
+        let found = pins.cluster();
+        let expected = self.cluster;
+        if found != expected {
+            return Err(TrustError::OtherCluster { found, expected });
+        }
+        **trust = Trust::clone(trust).repinned(pins);
+        Ok(())
     }
 
     /// Adopts an operator's statement for guards: see [`Trust::adopt_statement`].

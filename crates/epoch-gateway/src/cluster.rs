@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use epoch_client::v1::GetRequest;
 use epoch_client::{Client, TrustFollower, TrustSettings};
 use epoch_clock::unix_ms;
-use epoch_core::{Certificate, Epoch, Reason, Scope, SignedBundle, VerifyError};
+use epoch_core::{Certificate, Epoch, Pins, Reason, Scope, SignedBundle, VerifyError};
 use futures::future::BoxFuture;
 
 use crate::settings::{Settings, WrongSettings};
@@ -21,6 +21,9 @@ pub(crate) trait Cluster: Send + Sync {
     /// Returns the reason why no certificate can be verified at present, if there is one.
     fn missing_trust(&self) -> Option<VerifyError>;
 
+    /// Continues under other pins of the same cluster.
+    fn repin(&self, pins: Pins) -> Result<()>;
+
     /// Whether the scope is still held under this epoch. The read is linearizable.
     fn is_held<'a>(&'a self, scope: &'a Scope, epoch: Epoch) -> BoxFuture<'a, Result<bool>>;
 
@@ -29,7 +32,7 @@ pub(crate) trait Cluster: Send + Sync {
 }
 
 pub(crate) struct RemoteCluster {
-    client: Client,
+    pub(crate) client: Client,
     trust: TrustFollower,
 }
 
@@ -37,12 +40,12 @@ impl RemoteCluster {
     /// Checks the settings at once, and returns a future that connects. The trust file's folder
     /// must exist before that future runs.
     pub(crate) fn prepare(settings: &Settings) -> Result<impl Future<Output = Result<Self>>> {
-        let pin = settings.pin().context(WrongSettings)?;
+        let pins = settings.pins().context(WrongSettings)?;
         let client = settings.cluster().context(WrongSettings)?;
         let trust = TrustSettings {
             audience: settings.audience.clone(),
             signatures: settings.signatures.map_or(1, usize::from),
-            file: settings.trust_file(&pin),
+            file: settings.trust_file(&pins),
             // Refetch the trust bundles after a short time. A gateway may start before its cluster
             // does, and should begin to serve soon after the cluster is up.
             refetch_after: Duration::from_secs(2),
@@ -50,7 +53,7 @@ impl RemoteCluster {
         };
         Ok(async move {
             tokio::spawn(warn_if_unknown(client.clone()));
-            let trust = TrustFollower::start(client.clone(), pin, trust).await?;
+            let trust = TrustFollower::start_with_pins(client.clone(), pins, trust).await?;
             Ok(Self { client, trust })
         })
     }
@@ -69,6 +72,11 @@ impl Cluster for RemoteCluster {
         // token.
         let error = self.trust.verifier().verify("", unix_ms()).err();
         error.filter(VerifyError::needs_newer_keys)
+    }
+
+    fn repin(&self, pins: Pins) -> Result<()> {
+        let repinned = self.trust.repin(pins);
+        repinned.map_err(|_other| anyhow!("changing pin to another cluster's takes a restart"))
     }
 
     fn is_held<'a>(&'a self, scope: &'a Scope, epoch: Epoch) -> BoxFuture<'a, Result<bool>> {

@@ -23,6 +23,7 @@
 mod action;
 mod admission;
 mod barrier;
+mod bundles;
 mod caller;
 mod forward;
 mod permit;
@@ -80,7 +81,11 @@ impl Gate {
         let ledger = Ledger::open(settings, true).await?;
         #[cfg(feature = "planted-bugs")]
         planted::forget_doubts(&ledger).await?;
-        Ok(Self::new(ledger, connecting.await?))
+        let cluster = connecting.await?;
+        let client = cluster.client.clone();
+        let gate = Self::new(ledger, cluster);
+        tokio::spawn(bundles::deliver(Arc::downgrade(&gate), client));
+        Ok(gate)
     }
 
     pub(crate) fn new(ledger: Ledger, cluster: impl Cluster + 'static) -> Arc<Self> {
@@ -92,6 +97,11 @@ impl Gate {
             running: TaskTracker::new(),
             unstored: TaskTracker::new(),
         })
+    }
+
+    /// Continues under other pins of the same cluster.
+    pub(crate) fn repin(&self, pins: epoch_core::Pins) -> anyhow::Result<()> {
+        self.cluster.repin(pins)
     }
 
     /// Runs `send` at most once, and only after the ledger has committed the call. If this future

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use epoch_client::{Client, Options, Tls, Token};
-use epoch_core::{Pin, trimmed};
+use epoch_core::{Pins, trimmed};
 use serde::Deserialize;
 
 use self::units::{Size, Span, Words};
@@ -54,7 +54,8 @@ settings! {
         /// environment variables instead. An answer is replayed only to a call with the same
         /// values. Default: those whose names suggest a credential or an account.
         party: Words,
-        /// The cluster to trust, as `epochctl key pin` prints it. Default: EPOCH_PIN.
+        /// The cluster to trust, as `epochctl key pin` prints it. While its root key is replaced,
+        /// give both pins as OLD,NEW. Default: EPOCH_PIN.
         pin: String,
         /// A SQLite file, or a PostgreSQL URL. All gateways of a resource must share it. Default:
         /// EPOCH_LEDGER, or ~/.local/state/epoch-gateway/ledger.db.
@@ -301,12 +302,12 @@ impl Settings {
         Ok(settings)
     }
 
-    pub(crate) fn pin(&self) -> Result<Pin> {
+    pub(crate) fn pins(&self) -> Result<Pins> {
         let pin = self
             .pin
             .as_deref()
             .context("give --pin, as `epochctl key pin` prints it")?;
-        trimmed(pin).parse().context("pin")
+        pin.parse().context("pin")
     }
 
     /// The ledger's URL or absolute path. The default does not depend on the working folder, so
@@ -337,9 +338,9 @@ impl Settings {
         Ok(path.display().to_string())
     }
 
-    pub(crate) fn trust_file(&self, pin: &Pin) -> Option<PathBuf> {
+    pub(crate) fn trust_file(&self, pins: &Pins) -> Option<PathBuf> {
         let ledger = self.ledger().ok().filter(|ledger| !is_url(ledger));
-        let beside = ledger.map(|ledger| format!("{ledger}.{}.trust", pin.cluster).into());
+        let beside = ledger.map(|ledger| format!("{ledger}.{}.trust", pins.cluster()).into());
         self.trust_file.clone().or(beside)
     }
 

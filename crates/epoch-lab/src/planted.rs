@@ -129,6 +129,8 @@ bugs! {
     HistoryNotFlushed = "history-not-flushed",
     /// Every expiry is attributed to the stall limit.
     ExpiryAsStall = "expiry-as-stall",
+    /// The leader acknowledges a new root key, and keeps the old one.
+    OldRootKept = "old-root-kept",
 }
 
 thread_local! {

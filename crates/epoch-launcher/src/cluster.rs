@@ -76,7 +76,17 @@ impl LocalCluster {
 
     /// The pin of the root key, read from the key's file.
     pub fn pin(&self) -> Result<Pin> {
-        Ok(RootKey::from_json(&fs::read(self.path().join(ROOT_KEY))?)?.pin())
+        Ok(self.root_key()?.pin())
+    }
+
+    /// Reads the root key from its file.
+    pub fn root_key(&self) -> Result<RootKey> {
+        Ok(RootKey::from_json(&fs::read(self.path().join(ROOT_KEY))?)?)
+    }
+
+    /// Overwrites the root key's file. The nodes are not told.
+    pub fn store_root_key(&self, root: &RootKey) -> Result<()> {
+        Ok(fs::write(self.path().join(ROOT_KEY), root.to_json()?)?)
     }
 
     /// The first node's peer port.

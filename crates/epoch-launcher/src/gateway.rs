@@ -9,7 +9,6 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
 use axum::Router;
-use epoch_core::Pin;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
@@ -32,7 +31,7 @@ impl LocalGateway {
     /// Builds the command for a gateway of one cluster. The caller adds the routes. The command
     /// inherits no settings, because on an operator's machine they may name a real ledger or
     /// another cluster's credentials.
-    pub fn command(program: &Path, endpoints: &str, pin: &Pin) -> Command {
+    pub fn command(program: &Path, endpoints: &str, pin: &impl ToString) -> Command {
         let mut command = Command::new(program);
         for (name, _) in env::vars_os() {
             if name.as_encoded_bytes().starts_with(b"EPOCH") && name != epoch_lab::planted::VARIABLE

@@ -2,14 +2,14 @@
 
 use anyhow::Result;
 use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Client, DEADLINE_DEFAULT, Endpoint, Options};
-use epoch_core::Pin;
+use epoch_core::Pins;
 
 /// How to reach a cluster, and whom to trust.
 #[derive(Debug, Clone)]
 pub(crate) struct Access {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) options: Options,
-    pub(crate) pin: Pin,
+    pub(crate) pin: Pins,
     pub(crate) holder: String,
 }
 

@@ -11,6 +11,7 @@ mod processes;
 mod queue_storm;
 mod restart_command;
 mod rollbacks;
+mod root_key;
 mod stuck_attempt;
 mod stuck_leader;
 mod wiped_disks;
@@ -48,6 +49,7 @@ pub(crate) enum Needs {
     Nothing,
     Postgres,
     Gateway,
+    PostgresAndGateway,
     RestartCommand,
 }
 
@@ -128,6 +130,8 @@ pub const DRILLS: &[Drill] = &[
         "Wipes two disks in turn, replaces each in place"),
     own!("key-rotated", QuickKeys, maintenance::key_rotated,
         "Rotates all signing keys, kills the leader"),
+    Drill { needs: Needs::PostgresAndGateway, ..own!("root-key-replaced", QuickKeys, root_key::replaced,
+        "Replaces a kept, a lost and a leaked root key") },
     Drill { voters_min: 2, ..anywhere!("leader-transfer", maintenance::leader_transfer,
         "Moves the leadership to each voter and back") },
     Drill {
@@ -177,7 +181,9 @@ impl Drill {
     pub(crate) fn lock_delay(&self) -> Duration {
         match self.needs {
             Needs::RestartCommand => restart_command::OUTLASTS_DRILL,
-            Needs::Nothing | Needs::Postgres | Needs::Gateway => Duration::ZERO,
+            Needs::Nothing | Needs::Postgres | Needs::Gateway | Needs::PostgresAndGateway => {
+                Duration::ZERO
+            }
         }
     }
 
@@ -198,11 +204,13 @@ impl Drill {
             {
                 "it needs --restart-command"
             }
-            (_, Needs::Postgres) if !postgres::is_installed() => {
+            (_, Needs::Postgres | Needs::PostgresAndGateway) if !postgres::is_installed() => {
                 "it starts a PostgreSQL of its own, and initdb was not found: install the \
                  postgresql package, or set EPOCHD_POSTGRES_BIN to the folder of its programs"
             }
-            (_, Needs::Gateway) if target.gateway_program().is_none() => {
+            (_, Needs::Gateway | Needs::PostgresAndGateway)
+                if target.gateway_program().is_none() =>
+            {
                 "it starts a gateway of its own, and epoch-gateway was not found: install it \
                  beside epochctl, or set EPOCH_GATEWAY_BIN to its path"
             }

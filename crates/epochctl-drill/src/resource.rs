@@ -9,8 +9,8 @@ mod sqlite;
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use epoch_core::{Epoch, Reason};
+use anyhow::{Result, bail, ensure};
+use epoch_core::{Epoch, Reason, SignedBundle};
 use epoch_lab::{AdmissionKind, Answer, Event, Request};
 use tokio::sync::oneshot;
 
@@ -85,6 +85,14 @@ impl Resource {
     pub(crate) fn trust(&mut self, run: &Run) {
         if let Backend::Sqlite(database) = &mut self.backend {
             database.trust(run);
+        }
+    }
+
+    /// Hands a chain to PostgreSQL's guard, as any writer can. Returns false if the guard refuses it.
+    pub(crate) async fn import(&self, chain: &[SignedBundle]) -> Result<bool> {
+        match &self.backend {
+            Backend::Postgres(database) => database.import(chain).await,
+            Backend::Sqlite(_) | Backend::Gateway(_) => bail!("{} fetches its bundles", self.name),
         }
     }
 

@@ -82,7 +82,7 @@ impl Drill {
         let access = Access {
             endpoints: own.endpoints()?,
             options: Options::default(),
-            pin: own.pin()?,
+            pin: own.pin()?.into(),
             holder: "drill".to_owned(),
         };
         let prefix = "drill/".to_owned();

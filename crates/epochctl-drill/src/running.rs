@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use epoch_client::{Client, Endpoint, Options, v1};
-use epoch_core::{Holder, Pin, Trust};
+use epoch_core::{Holder, Pins, Trust};
 use epoch_lab::{Event, NodeState};
 
 use crate::access::Access;
@@ -24,7 +24,7 @@ pub struct RunningCluster {
     /// TLS and the token. The deadline is always the default.
     pub options: Options,
     /// The pin under which the cluster's certificates must verify.
-    pub pin: Pin,
+    pub pin: Pins,
     /// The holder of the drill's sessions.
     pub holder: Holder,
     /// Each run puts its scopes under a new prefix inside this prefix.
@@ -59,7 +59,7 @@ impl RunningCluster {
             return Err(NotRun::Unhealthy(error.to_string()));
         }
         let (bundles, _statements) = client.bundles(0).await?;
-        let adopted = Trust::new(self.pin.clone()).adopt(&bundles);
+        let adopted = Trust::with_pins(self.pin.clone()).adopt(&bundles);
         adopted.map_err(|error| anyhow!("the pin is not this cluster's: {error}"))?;
         Ok(())
     }

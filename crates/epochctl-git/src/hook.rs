@@ -169,10 +169,14 @@ async fn verify(
     tip: &str,
     on_remark: fn(Remark),
 ) -> Result<Certificate, HookError> {
-    let known = settings.trust()?;
+    let bundles: Vec<_> = push.option(BUNDLE).flat_map(SignedBundle::parse).collect();
+    // Read the repository's settings only for a push that brings bundles, since that starts git.
+    let known = match bundles.is_empty() {
+        true => settings.trust()?,
+        false => settings.trust_with_next_pins(&Git::open(None).await?)?,
+    };
     let now_ms = epoch_clock::unix_ms();
     let mut trust = known.clone();
-    let bundles: Vec<_> = push.option(BUNDLE).flat_map(SignedBundle::parse).collect();
     if !bundles.is_empty()
         && let Err(error) = trust.adopt(&bundles)
     {
@@ -182,7 +186,7 @@ async fn verify(
         drop(trust.adopt_statement(statement, now_ms));
     }
     if trust != known {
-        settings.trust = trust.to_json();
+        settings.set_trust(&trust);
         // If storing the bundles fails, only warn. Another push may have stored its bundles first,
         // and the next push brings any that are still missing.
         if let Err(error) = settings.store(&Git::default(), Some(tip)).await {

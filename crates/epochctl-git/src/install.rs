@@ -10,7 +10,7 @@ mod rule;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use epoch_core::{Pin, Trust};
+use epoch_core::{Pins, Trust};
 
 pub use self::error::InstallError;
 use self::rule::branch_name;
@@ -18,7 +18,7 @@ pub use self::rule::{BranchRule, RuleError};
 use crate::remark::Remark;
 use crate::repository::Git;
 use crate::script;
-use crate::settings::{GUARD_REF, HookSettings};
+use crate::settings::{GUARD_REF, HookSettings, PINS_SETTING};
 
 /// The setting that lists the refs that git passes to the hook. If the hook is missing, git refuses
 /// those refs.
@@ -35,8 +35,8 @@ const SCRIPT_HEAD: &str = "#!/bin/sh\n# Written by `epochctl guard git`.\n";
 #[derive(Debug, Default)]
 pub struct Changes {
     /// The cluster to trust.
-    pub pin: Option<Pin>,
-    /// Whether `pin` may replace a different one.
+    pub pins: Option<Pins>,
+    /// Whether `pins` replace the installed ones, even if they have none in common.
     pub replace_pin: bool,
     /// Rules to add.
     pub protect: Vec<BranchRule>,
@@ -73,7 +73,7 @@ impl Installation {
             Some(message) if is_routed(&git, ROUTED[0]) => HookSettings::parse(message)?,
             _ => HookSettings::default(),
         };
-        let trust = starting_trust(&installed, &changes)?;
+        let trust = starting_trust(&git, &installed, &changes)?;
         Ok(Self {
             git,
             changes,
@@ -102,6 +102,10 @@ impl Installation {
         script::replace(&hook_path(git), &text)?;
         git.text(&["config", "receive.advertisePushOptions", "true"], "")
             .await?;
+        let pins = self.trust.pins().to_string();
+        if pins != git.value(PINS_SETTING).unwrap_or(&settings.pin) {
+            git.text(&["config", PINS_SETTING, &pins], "").await?;
+        }
         if settings != self.installed {
             settings.store(git, self.tip.as_deref()).await?;
         }
@@ -116,8 +120,7 @@ impl Installation {
     async fn changed_settings(&self, on_remark: fn(Remark)) -> Result<HookSettings, InstallError> {
         let Self { git, changes, .. } = self;
         let mut settings = self.installed.clone();
-        settings.pin = self.trust.pin().to_string();
-        settings.trust = self.trust.to_json();
+        settings.set_trust(&self.trust);
         for branch in &changes.unprotect {
             if settings.branches.remove(branch_name(branch)).is_none() {
                 return Err(InstallError::NoSuchRule {
@@ -211,19 +214,26 @@ fn check_guardable(git: &Git) -> Result<(), InstallError> {
     Ok(())
 }
 
-/// Returns the installed trust state, or an empty trust state if the pin changes.
-fn starting_trust(installed: &HookSettings, changes: &Changes) -> Result<Trust, InstallError> {
-    let is_new = installed.pin.is_empty();
-    if is_new && (changes.pin.is_none() || changes.protect.is_empty()) {
-        return Err(InstallError::NotInstalled);
+/// Returns the installed trust state under the changed pins. It is empty if the pin in use changes.
+fn starting_trust(
+    git: &Git,
+    installed: &HookSettings,
+    changes: &Changes,
+) -> Result<Trust, InstallError> {
+    if installed.pin.is_empty() {
+        let pins = changes.pins.clone().filter(|_| !changes.protect.is_empty());
+        return pins.map(Trust::with_pins).ok_or(InstallError::NotInstalled);
     }
-    match &changes.pin {
-        Some(pin) if pin.to_string() != installed.pin => match is_new || changes.replace_pin {
-            true => Ok(Trust::new(pin.clone())),
-            false => Err(InstallError::OtherPin {
-                installed: installed.pin.clone(),
-            }),
-        },
-        _ => Ok(installed.trust()?),
+    let trust = installed.trust_with_next_pins(git);
+    match (&changes.pins, trust) {
+        (None, trust) => Ok(trust?),
+        (Some(given), Ok(trust)) if changes.replace_pin => Ok(trust.repinned(given.clone())),
+        (Some(given), Err(_damaged)) if changes.replace_pin => Ok(Trust::with_pins(given.clone())),
+        (Some(given), trust) => {
+            let trust = trust?;
+            let pins = trust.pins().updated_by(given);
+            let installed = installed.pin.clone();
+            Ok(trust.repinned(pins.ok_or(InstallError::OtherPin { installed })?))
+        }
     }
 }

@@ -32,7 +32,9 @@ impl Pusher {
         let known = server.bundle().map(|bundle| bundle.rank());
         let mut options = vec![format!("{CERTIFICATE}{}", self.token)];
         for signed in &self.bundles {
-            if Some(signed.bundle().rank()) > known {
+            // Ranks say nothing across root keys, so the server needs all of another key's chain.
+            let is_of_other_root = signed.bundle().terms().root != server.pin().root;
+            if is_of_other_root || Some(signed.bundle().rank()) > known {
                 options.push(format!("{BUNDLE}{}", signed.to_text()));
             }
         }

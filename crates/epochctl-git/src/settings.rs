@@ -12,6 +12,9 @@ use crate::fence::{commit_message, parse_message};
 use crate::repository::Git;
 
 pub(crate) const GUARD_REF: &str = "refs/x-epoch/guard";
+/// The repository's setting that lists the pins, while the root key is being replaced. The list is
+/// not in [`GUARD_REF`], because older pushers refuse settings that they do not know.
+pub(crate) const PINS_SETTING: &str = "epoch.pins";
 
 /// Which branches the hook protects, and whose certificates it accepts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +63,25 @@ impl HookSettings {
             .map_err(|source| RepositoryError::DamagedPin { name, source })?;
         Trust::from_json(pin, self.trust.as_bytes())
             .map_err(|source| RepositoryError::DamagedTrust { name, source })
+    }
+
+    /// Like [`trust`](Self::trust), with the pins that the server's repository lists after the one
+    /// in use.
+    pub(crate) fn trust_with_next_pins(&self, git: &Git) -> Result<Trust, RepositoryError> {
+        let trust = self.trust()?;
+        let listed = git.value(PINS_SETTING).and_then(|text| text.parse().ok());
+        Ok(
+            match listed.and_then(|listed| trust.pins().updated_by(&listed)) {
+                Some(pins) if pins.first() == trust.pin() => trust.repinned(pins),
+                Some(_) | None => trust,
+            },
+        )
+    }
+
+    /// Stores `trust`, and the pin that it uses.
+    pub(crate) fn set_trust(&mut self, trust: &Trust) {
+        self.pin = trust.pin().to_string();
+        self.trust = trust.to_json();
     }
 
     pub(crate) fn verifier(&self, trust: Trust) -> Verifier {

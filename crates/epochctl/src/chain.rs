@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use epoch_client::Client;
-use epoch_core::{Pin, SignedBundle, StatementError, Trust, without_bom};
+use epoch_core::{Bundle, Pin, Pins, SignedBundle, StatementError, Trust, without_bom};
 use serde::{Deserialize, Serialize};
 
 use crate::args::Globals;
@@ -85,11 +85,17 @@ impl SuppliedChain {
         })
     }
 
-    /// Verifies the bundles under the pin.
-    pub(crate) fn trust(&self, pin: &Pin) -> CliResult<Trust> {
-        let mut trust = Trust::new(pin.clone());
+    /// Verifies the bundles under one of the pins.
+    pub(crate) fn trust(&self, pins: &Pins) -> CliResult<Trust> {
+        let mut trust = Trust::with_pins(pins.clone());
         self.extend(&mut trust)?;
         Ok(trust)
+    }
+
+    /// Verifies the bundles under one of the pins, and returns the newest.
+    pub(crate) fn newest_under(&self, pins: &Pins) -> CliResult<Bundle> {
+        let newest = self.trust(pins)?.bundle().cloned();
+        newest.ok_or_else(|| malformed("it is empty"))
     }
 
     /// Makes `trust` adopt the bundles.
@@ -99,9 +105,9 @@ impl SuppliedChain {
         })
     }
 
-    /// Verifies the bundles under the pin, and adopts the statements that are valid at `now_ms`.
-    pub(crate) fn trust_at(&self, pin: &Pin, now_ms: u64) -> CliResult<Trust> {
-        let mut trust = self.trust(pin)?;
+    /// Verifies the bundles under one of the pins, and adopts the statements that are valid at `now_ms`.
+    pub(crate) fn trust_at(&self, pins: &Pins, now_ms: u64) -> CliResult<Trust> {
+        let mut trust = self.trust(pins)?;
         for statement in &self.statements {
             match trust.adopt_statement(statement, now_ms) {
                 Ok(_) | Err(StatementError::ForTheCluster | StatementError::Expired { .. }) => {}
@@ -117,11 +123,12 @@ impl SuppliedChain {
             .bundles
             .first()
             .ok_or_else(|| malformed("it is empty"))?;
-        let terms = first.bundle().terms();
-        Ok(Pin {
-            cluster: terms.cluster,
-            root: terms.root.clone(),
-        })
+        Ok(first.bundle().terms().pin())
+    }
+
+    /// Returns the `given` pins, or else the pin that the chain itself names.
+    pub(crate) fn pins_or_own(&self, given: Option<Pins>) -> CliResult<Pins> {
+        given.map_or_else(|| self.own_pin().map(Pins::from), Ok)
     }
 
     /// The number of the newest bundle, or 0.
@@ -173,9 +180,9 @@ mod tests {
         let read = parse(&printed(0)).unwrap();
         assert!(read.bundles == chain.bundles && read.statements == chain.statements);
         assert_eq!(parse(&printed(1)).unwrap().bundles.len(), 1);
-        let trust = read.trust(&root(100).pin()).unwrap();
+        let trust = read.trust(&root(100).pin().into()).unwrap();
         assert_eq!(trust.bundle().unwrap().rank().sequence, 2);
-        let foreign = read.trust(&root(9).pin()).unwrap_err();
+        let foreign = read.trust(&root(9).pin().into()).unwrap_err();
         assert_eq!(foreign.reason, "CERTIFICATE_INVALID");
 
         let page = |newest| parse(&printed(0).replace("]}", &format!("],\"sequence\":{newest}}}")));

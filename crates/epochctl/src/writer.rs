@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use epoch_core::{Certificate, IntentId, Pin, Reason, Refusal, Scope, Verifier, VerifyError};
+use epoch_core::{Certificate, IntentId, Pins, Reason, Refusal, Scope, Verifier, VerifyError};
 use serde_json::json;
 
 use crate::args::Globals;
@@ -32,7 +32,7 @@ pub(crate) struct WriterArgs {
     pub(crate) bundle: Option<String>,
     /// Accept only certificates of this cluster, as `key pin` prints it, and check their audience.
     #[arg(long)]
-    pin: Option<Pin>,
+    pin: Option<Pins>,
     /// The audience that the certificate must name.
     #[arg(long, value_name = "NAME")]
     audience: Option<String>,
@@ -129,8 +129,8 @@ impl WriterArgs {
 
     /// Builds the verifier. Without `--pin`, it trusts the root key that the chain itself names.
     fn verifier(&self, chain: &SuppliedChain) -> CliResult<Verifier> {
-        let pin = self.pin.clone().map_or_else(|| chain.own_pin(), Ok)?;
-        let verifier = Verifier::pinned(chain.trust_at(&pin, epoch_clock::unix_ms())?);
+        let pins = chain.pins_or_own(self.pin.clone())?;
+        let verifier = Verifier::pinned(chain.trust_at(&pins, epoch_clock::unix_ms())?);
         Ok(match (&self.audience, &self.pin) {
             (Some(audience), _) => verifier.with_audience(audience),
             (None, Some(_)) => verifier,

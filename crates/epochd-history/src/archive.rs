@@ -1,6 +1,6 @@
 //! An archive is JSON lines: a [`Head`], then one [`Leaf`] a line, up to the checkpoint's size.
 //!
-//! Invariant: the auditor trusts only the pin. The bundles are verified under the pin, and the
+//! Invariant: the auditor trusts only the pins. The bundles are verified under a pin, and the
 //! checkpoint under the nodes' keys in the newest bundle ([`Head::verify`]). The head's edge and all
 //! leaves are verified against the checkpoint's root ([`SignedHead::check_end`]). So no leaf is
 //! verified before the last one has been read: a reader that skips that final check accepts any leaves
@@ -8,7 +8,7 @@
 
 use std::io::{self, BufRead, Read as _};
 
-use epoch_core::{Bundle, Pin, SignedBundle, Trust, TrustError, without_bom};
+use epoch_core::{Bundle, Pins, SignedBundle, Trust, TrustError, without_bom};
 use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -69,19 +69,19 @@ impl Head {
     ///
     /// # Errors
     /// Fails if a part is malformed, or lacks signatures.
-    pub fn verify(&self, pin: &Pin) -> Result<SignedHead, ArchiveError> {
+    pub fn verify(&self, pins: &Pins) -> Result<SignedHead, ArchiveError> {
         let chain: Result<Vec<_>, _> = self
             .bundles
             .iter()
             .map(|text| SignedBundle::parse(text))
             .collect();
         let chain = chain.map_err(HeadError::Bundle)?;
-        let bundle = newest_bundle(pin, &chain).map_err(ArchiveError::Untrusted)?;
+        let bundle = newest_bundle(pins, &chain).map_err(ArchiveError::Untrusted)?;
 
         let note = Note::parse(&self.checkpoint).ok_or(HeadError::NotANote)?;
         // The bundle must belong to the log's incarnation. Otherwise the keys from before a restore
         // could sign for the log after it.
-        let signers_origin = origin(pin.cluster, bundle.terms().incarnation);
+        let signers_origin = origin(pins.cluster(), bundle.terms().incarnation);
         if signers_origin != self.origin || signers_origin != note.checkpoint.origin {
             return Err(HeadError::OtherOrigin(signers_origin).into());
         }
@@ -110,9 +110,9 @@ impl Head {
     }
 }
 
-/// Follows `chain` from the pin, and returns the newest bundle.
-fn newest_bundle(pin: &Pin, chain: &[SignedBundle]) -> Result<Bundle, TrustError> {
-    let mut trust = Trust::new(pin.clone());
+/// Follows `chain` from one of the pins, and returns the newest bundle.
+fn newest_bundle(pins: &Pins, chain: &[SignedBundle]) -> Result<Bundle, TrustError> {
+    let mut trust = Trust::with_pins(pins.clone());
     trust.adopt(chain)?;
     trust.bundle().cloned().ok_or(TrustError::EmptyChain)
 }

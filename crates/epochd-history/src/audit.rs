@@ -1,4 +1,4 @@
-//! Checks a series of archives against a pin, and against each other.
+//! Checks a series of archives against the cluster's pins, and against each other.
 //!
 //! Invariant: if a leaf makes a claim about earlier leaves, that claim is checked too. Archives are
 //! streamed, so the audit no longer has the earlier leaves when it reads the claim. The first pass
@@ -16,7 +16,7 @@ pub(crate) mod rules;
 
 use std::io::{self, BufRead};
 
-use epoch_core::Pin;
+use epoch_core::Pins;
 
 pub use self::log::AuditedLog;
 use self::pass::{Hindsight, Pass};
@@ -30,12 +30,12 @@ use crate::ArchiveError;
 /// Returns the first archive that fails, and why. If two holders in different logs overlap, the
 /// error names the last archive.
 pub fn audit<'a, A, R: BufRead>(
-    pin: &Pin,
+    pins: &Pins,
     archives: &'a [A],
     open: impl Fn(&'a A) -> io::Result<R>,
 ) -> Result<Vec<AuditedLog>, (&'a A, ArchiveError)> {
     let read_all = |hindsight| {
-        let mut pass = Pass::new(pin, hindsight);
+        let mut pass = Pass::new(pins, hindsight);
         for archive in archives {
             let source = open(archive).map_err(|error| (archive, error.into()))?;
             pass.add(source).map_err(|error| (archive, error))?;

@@ -165,7 +165,8 @@ fn archive(log: &[Leaf<'_>], first: usize) -> String {
 }
 
 fn verify(archives: &[&str]) -> Result<Vec<AuditedLog>, String> {
-    audit(&root(1).pin(), archives, |text| Ok(text.as_bytes())).map_err(|(_, why)| why.to_string())
+    audit(&root(1).pin().into(), archives, |text| Ok(text.as_bytes()))
+        .map_err(|(_, why)| why.to_string())
 }
 
 #[track_caller]

@@ -46,10 +46,11 @@ impl State {
     /// tables, see `SURVIVES_RESTORE` in `rows/`. Also returns the first leaves of the new history.
     ///
     /// # Errors
-    /// Fails unless the bundle is the first of a higher incarnation, under the same root key.
+    /// Fails unless the bundle is the first of a higher incarnation of this cluster. It may
+    /// name a new root key.
     pub fn restored(&self, start: &NewIncarnation) -> Result<(Self, Vec<Block>), RestoreError> {
         let before = self.bundle().ok_or(RestoreError::Empty)?.bundle();
-        let root = &before.terms().root;
+        let root = &start.bundle.bundle().terms().root;
         start.bundle.check_first(root)?;
         start.bundle.check_successor(before, root)?;
         let new = start.bundle.bundle().terms().incarnation;
@@ -60,6 +61,9 @@ impl State {
         let mut state = Self::new(self.cluster_id, new, self.group);
         state.now_ms = self.now_ms.max(start.now_ms);
         state.rows.restore_from(&self.rows);
+        if *root != before.terms().root {
+            state.drop_statements();
+        }
         for (_, session) in self.sessions() {
             if let Some((task, attempt)) = session.task().zip(session.attempt_terms()) {
                 state.remember_attempt(task, attempt);

@@ -6,15 +6,16 @@
 
 mod access;
 mod operator;
+mod root;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use epoch_core::epoch_time::{floor_at, ms_of};
-use epoch_core::{Epoch, FirstTerms, Incarnation, NodeId, ROOT_KEY_BYTES_MAX, RootKey};
+use epoch_core::{Epoch, FirstTerms, Incarnation, NodeId, Pin, RootKey};
 use epochd_consensus::offline::{voters_of, write_restored_folder};
 use epochd_consensus::{Addresses, clock};
 use epochd_enrolment::secrets::random;
@@ -22,15 +23,15 @@ use epochd_history::Block;
 use epochd_machine::{AHEAD_MS_MAX, NewIncarnation, State};
 use epochd_net::tls::PeerCa;
 use epochd_node::HistorySettings;
+use epochd_store::RealFs;
 use epochd_store::history::History;
 use epochd_store::snapshot::Backup;
-use epochd_store::{RealFs, read_bounded};
 
 use self::operator::OperatorArgs;
+use self::root::RootArgs;
 use crate::created::CreatedFolders;
 use crate::first_trust::first_trust;
 use crate::folders::{self, NewFolders};
-use crate::rewrite::rewrite;
 
 /// The command line of `epochd restore`.
 #[derive(Debug, Clone, Args)]
@@ -38,10 +39,8 @@ pub struct RestoreArgs {
     /// The backup. `-` reads it from standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The cluster's root key. The file is rewritten to record the new incarnation: keep it, and
-    /// delete older copies.
-    #[arg(long, value_name = "FILE")]
-    root_key: PathBuf,
+    #[command(flatten)]
+    root: RootArgs,
     /// Write the nodes' folders here, as node1, node2 and so on.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
@@ -88,14 +87,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         .context("the backup is of a cluster that never served: make a new one with epochd init")?
         .bundle()
         .terms();
-    let root = read_root_key(&args.root_key)?;
-    let pin = root.pin();
-    ensure!(
-        (pin.cluster, &pin.root) == (before.cluster, &before.root),
-        "{} is not the root key of the backup's cluster {}",
-        args.root_key.display(),
-        before.cluster
-    );
+    let root = args.root.key_for(before)?;
     let operator = args.operator.plan(&state, &args.out)?;
     let wall_ms = clock::wall_ms();
     let now_ms = now_ms(&state, wall_ms, args.min_epoch)?;
@@ -104,13 +96,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
     let earlier = [root.incarnation(), before.incarnation];
     let incarnation = next_incarnation(wall_ms, earlier.into_iter().chain(args.after))?;
     let root = root.for_new_incarnation(incarnation)?;
-    rewrite(&args.root_key, root.to_json()?.as_bytes()).with_context(|| {
-        format!(
-            "nothing was restored: {} must record the new incarnation, and cannot be written. Make \
-             it and its folder writable. Or restore with a copy, and keep that copy in its place",
-            args.root_key.display()
-        )
-    })?;
+    args.root.store(&root)?;
 
     folders.write_certificates(before.cluster, &args.ca, args.dev_certs)?;
     let terms = FirstTerms {
@@ -131,7 +117,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         index: meta.index.saturating_add(1).max(begun_ms),
     };
     let (mut restored, logged) = state.restored(&start)?;
-    let mut advice = advice_on_keys(args, &state, &root);
+    let mut advice = advice_on_keys(args, &state, &root, &before.pin());
     if let Some(operator) = &operator {
         advice.extend(operator.add(&mut restored, start.index)?);
     }
@@ -144,26 +130,27 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
 }
 
 /// Returns advice for the operator that says what was restored, and which keys must be stored.
-fn advice_on_keys(args: &RestoreArgs, state: &State, root: &RootKey) -> Vec<String> {
+fn advice_on_keys(args: &RestoreArgs, state: &State, root: &RootKey, before: &Pin) -> Vec<String> {
     let incarnation = root.incarnation();
-    let pin = root.pin();
     let as_of =
         humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(state.now_ms()));
-    let mut advice = vec![format!(
+    let peer_ca = match args.ca.new_key_file(&args.out) {
+        Some(key) => format!(
+            "These nodes have a new peer CA. Its key is {}: keep it off the nodes.",
+            key.display()
+        ),
+        // A restore gives out node ids again that the backup does not know to be removed.
+        None => "These nodes accept every certificate that the given peer CA has issued for this \
+                 cluster, also those of nodes that were removed after the backup. Unless that CA \
+                 is new, delete the folders, and restore without --peer-ca-cert and --peer-ca-key."
+            .to_owned(),
+    };
+    let restored = format!(
         "Restored the state as of {as_of} as incarnation {incarnation}. All earlier sessions and \
-         grants are void.\n\
-         {} now records this incarnation. Unless this is a test, store it offline and delete older \
-         copies.\n\
-         Resources keep their pin: {pin}",
-        args.root_key.display()
-    )];
-    if let Some(key) = args.ca.new_key_file(&args.out) {
-        let key = key.display();
-        advice.push(format!(
-            "These nodes have a new peer CA. Its key is {key}: keep it offline."
-        ));
-    }
-    advice
+         grants are void.\n{}",
+        args.root.advice(root, before)
+    );
+    vec![restored, peer_ca]
 }
 
 fn write_history(folder: &Path, incarnation: Incarnation, blocks: &[Block]) -> anyhow::Result<()> {
@@ -175,18 +162,6 @@ fn write_history(folder: &Path, incarnation: Incarnation, blocks: &[Block]) -> a
         .report()
         .failure
         .map_or(Ok(()), |why| Err(anyhow!(why)))
-}
-
-fn read_root_key(path: &Path) -> anyhow::Result<RootKey> {
-    let name = epoch_core::path_unless_secret(path);
-    ensure!(
-        path.is_file() || !path.exists(),
-        "nothing was restored: {name} is no regular file, so it cannot record the new incarnation. \
-         Put the root key into a file, and keep that file afterwards"
-    );
-    let content = read_bounded(&RealFs, path, ROOT_KEY_BYTES_MAX);
-    let content = content.with_context(|| format!("{name} cannot be read"))?;
-    Ok(RootKey::from_json(&content)?)
 }
 
 /// Refuses flags that would set the cluster's time so far ahead that it grants nothing

@@ -60,7 +60,8 @@ pub fn signed_archive(entries: &[u8]) -> Vec<u8> {
 pub(crate) fn archive(input: &[u8]) -> bool {
     let signed = input.strip_prefix(b"!").map(signed_archive);
     let archive = signed.as_deref().unwrap_or(input);
-    let passes = |archives: &[&[u8]]| audit(&pin(), archives, |archive| Ok(*archive)).is_ok();
+    let passes =
+        |archives: &[&[u8]]| audit(&pin().into(), archives, |archive| Ok(*archive)).is_ok();
     let is_valid = passes(&[archive]);
     assert!(!is_valid || passes(&[archive, archive]));
     is_valid

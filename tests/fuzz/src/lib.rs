@@ -35,7 +35,7 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 30] = [
+pub const TARGETS: [(&str, FuzzTarget); 31] = [
     ("address_file", epochd_consensus::fuzz_address_file),
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
@@ -59,6 +59,7 @@ pub const TARGETS: [(&str, FuzzTarget); 30] = [
     ("key_offer", signed::key_offer),
     ("key_set", stored::key_set),
     ("peer_message", epochd_consensus::fuzz_peer_message),
+    ("pins", stored::pins),
     ("pointer", stored::pointer),
     ("proc_receive", stored::proc_receive),
     ("proof", signed::proof),

@@ -26,6 +26,17 @@ pub(crate) fn stored_trust(input: &[u8]) -> bool {
     true
 }
 
+/// A list of pins.
+pub(crate) fn pins(input: &[u8]) -> bool {
+    let parse = |text: &str| text.parse::<epoch_core::Pins>().ok();
+    let Some(pins) = str::from_utf8(input).ok().and_then(parse) else {
+        return false;
+    };
+    assert!(pins.iter().all(|pin| pin.cluster == pins.cluster()));
+    assert_eq!(parse(&pins.to_string()), Some(pins));
+    true
+}
+
 /// The root key's file.
 pub(crate) fn root_key(input: &[u8]) -> bool {
     let Ok(key) = RootKey::from_json(input) else {

@@ -63,7 +63,7 @@ async fn passes(drill: &str) -> Result<()> {
         // Only some drills write to a resource, or have attempts.
         let is_optional = match check["name"].as_str() {
             _ if drill == "stuck-attempt" => false,
-            Some("P5 no late write") => !drill.starts_with("late-writer"),
+            Some("P5 no late write") => !drill.starts_with("late-writer") && drill != "root-key-replaced",
             name => name == Some("P7 the newest attempt wins"),
         };
         ensure!(
@@ -147,6 +147,8 @@ mod slow {
         late_writer_postgres,
         #[ignore = "needs tools (postgres): run scripts/test slow"]
         late_writer_gateway,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        root_key_replaced,
         #[ignore = "takes long: run scripts/test slow"]
         queue_storm,
         #[ignore = "takes long: run scripts/test slow"]

@@ -83,6 +83,8 @@ pages! {
     the_drills_page_runs_as_printed: "operate/drills.md" in Checkout;
     #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_runbook_runs_as_printed: "operate/runbook.md" in Rehearsal;
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    the_root_key_page_shuts_the_old_key_out: "operate/root-key.md" in RootKey;
 }
 
 #[tokio::test]

@@ -48,6 +48,12 @@ impl RefetchLimiter {
         }
     }
 
+    /// Requests a fetch, even during the cool-down.
+    pub(super) fn request_now(&self) {
+        lock(&self.state).last = None;
+        self.request();
+    }
+
     /// Waits until there is a request for a fetch that has not begun yet.
     pub(super) async fn requested(&self) {
         loop {

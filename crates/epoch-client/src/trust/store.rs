@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use epoch_core::{Pin, StoredTrustError, TRUST_BYTES_MAX, Trust};
+use epoch_core::{Pins, StoredTrustError, TRUST_BYTES_MAX, Trust};
 use tempfile::NamedTempFile;
 
 /// Why the trust file cannot be used.
@@ -29,18 +29,17 @@ pub enum TrustFileError {
     },
 }
 
-/// Loads the stored trust. Without a file, trust starts from the pin.
-pub(super) fn load(pin: Pin, path: &Path) -> Result<Trust, TrustFileError> {
+/// Loads the stored trust. Without a file, trust starts from the pins.
+pub(super) fn load(pins: Pins, path: &Path) -> Result<Trust, TrustFileError> {
     let mut content = Vec::new();
     // Read one byte more than the limit, so that a longer file is refused and not truncated.
     let limit = u64::try_from(TRUST_BYTES_MAX + 1).unwrap_or(u64::MAX);
     let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content));
     let path = path.to_owned();
     match read {
-        Ok(_bytes) => {
-            Trust::from_json(pin, &content).map_err(|error| TrustFileError::Content { path, error })
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Trust::new(pin)),
+        Ok(_bytes) => Trust::from_json_with_pins(pins, &content)
+            .map_err(|error| TrustFileError::Content { path, error }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Trust::with_pins(pins)),
         Err(error) => Err(TrustFileError::Unreadable { path, error }),
     }
 }
@@ -80,7 +79,7 @@ mod tests {
 
     #[test]
     fn a_linked_file_is_written_through_its_link_and_keeps_its_mode() {
-        let trust = Trust::new(Pin {
+        let trust = Trust::new(epoch_core::Pin {
             cluster: ClusterId(uuid::Uuid::from_u128(1)),
             root: VerifyingKey::new([4; 32]),
         });

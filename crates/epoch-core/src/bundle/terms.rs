@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use super::BundleError;
 use crate::id::{ClusterId, EPOCH_EXCLUSIVE_MAX, Incarnation};
 use crate::keys::VerifyingKey;
+use crate::pin::Pin;
 
 /// The allowed lifetimes of a bundle, in seconds: 10 s to 10 years.
 pub const BUNDLE_LIFETIME_S: RangeInclusive<u64> = 10..=3_653 * 86_400;
@@ -50,6 +51,16 @@ pub struct BundleTerms {
 }
 
 impl BundleTerms {
+    /// The pin that the bundle names. That is only a claim: a resource must get its pin from the
+    /// operator.
+    #[must_use]
+    pub fn pin(&self) -> Pin {
+        Pin {
+            cluster: self.cluster,
+            root: self.root.clone(),
+        }
+    }
+
     pub(super) fn check(&self) -> Result<(), BundleError> {
         let whole = 0..=EPOCH_EXCLUSIVE_MAX - 1;
         in_bounds("sequence", self.sequence, 1..=EPOCH_EXCLUSIVE_MAX - 1)?;

@@ -7,6 +7,7 @@ use crate::bundle::BundleError;
 use crate::fields::{self, FieldError, only_members, text};
 use crate::json;
 use crate::pin::Pin;
+use crate::pins::Pins;
 use crate::signed_bundle::SignedBundle;
 use crate::statement::{Statement, StatementError};
 use crate::trust_error::TrustError;
@@ -60,7 +61,7 @@ impl Trust {
     pub fn to_json(&self) -> String {
         json!({
             "format": FORMAT,
-            "pin": self.pin.to_string(),
+            "pin": self.pin().to_string(),
             "bundle": self.bundle.as_ref().map(SignedBundle::to_text),
             "statement": self.statement.as_ref().map(|signed| &signed.text),
         })
@@ -73,6 +74,24 @@ impl Trust {
     /// # Errors
     /// The error's variant names the part that is damaged.
     pub fn from_json(pin: Pin, bytes: &[u8]) -> Result<Self, StoredTrustError> {
+        Self::from_json_under(&pin, |stored| *stored == pin, bytes)
+    }
+
+    /// Parses the stored form of any pin of the same cluster, and continues under `pins`: see
+    /// [`repinned`](Self::repinned).
+    ///
+    /// # Errors
+    /// The error's variant names the part that is damaged.
+    pub fn from_json_with_pins(pins: Pins, bytes: &[u8]) -> Result<Self, StoredTrustError> {
+        let fits = |stored: &Pin| stored.cluster == pins.cluster();
+        Ok(Self::from_json_under(pins.first(), fits, bytes)?.repinned(pins))
+    }
+
+    fn from_json_under(
+        expected: &Pin,
+        fits: impl Fn(&Pin) -> bool,
+        bytes: &[u8],
+    ) -> Result<Self, StoredTrustError> {
         if bytes.len() > TRUST_BYTES_MAX {
             let len = bytes.len();
             return Err(StoredTrustError::TooLarge { len });
@@ -87,21 +106,21 @@ impl Trust {
         let members = ["format", "pin", "bundle", "statement"];
         only_members(&map, "the stored trust", &members)?;
         let found = text(&map, "pin")?;
-        let expected = pin.to_string();
-        if found != expected {
-            let found = json::excerpt(found);
-            return Err(StoredTrustError::OtherPin { found, expected });
-        }
+        let pin = found.parse().ok().filter(fits);
+        let pin = pin.ok_or_else(|| StoredTrustError::OtherPin {
+            found: json::excerpt(found),
+            expected: expected.to_string(),
+        })?;
         let mut trust = Self::new(pin);
         if !fields::value(&map, "bundle")?.is_null() {
             let signed = SignedBundle::parse(text(&map, "bundle")?)?;
             trust.check_cluster(signed.bundle())?;
-            signed.check_known(&trust.pin.root)?;
+            signed.check_known(&trust.pin().root)?;
             trust.bundle = Some(signed);
         }
         if !fields::value(&map, "statement")?.is_null() {
             let text = text(&map, "statement")?.to_owned();
-            let statement = Statement::verify_signature(&text, &trust.pin)?;
+            let statement = Statement::verify_signature(&text, trust.pin())?;
             trust.statement = Some(SignedStatement { text, statement });
         }
         Ok(trust)

@@ -51,9 +51,71 @@ fn trust_begins_with_a_root_signed_bundle_of_the_pinned_cluster() {
     let mut trust = Trust::new(pin());
     assert_err!(trust.adopt(&[]), TrustError::EmptyChain);
     assert_err!(trust.adopt(&chain()[1..]), TrustError::NotRootSigned { .. });
-    trust.pin.cluster = other_cluster();
+    let cluster = other_cluster();
+    let mut trust = Trust::new(Pin { cluster, ..pin() });
     assert_err!(trust.adopt(&chain()), TrustError::OtherCluster { .. });
     assert_eq!(trust.bundle(), None);
+}
+
+const NEW_ROOT: u8 = 101;
+
+fn both_pins() -> Pins {
+    Pins::from(pin()).followed_by(pin_of(NEW_ROOT)).unwrap()
+}
+
+/// A bundle that names the new root key, signed by these keys.
+fn under_new_root(signers: &[u8], sequence: u64) -> [SignedBundle; 1] {
+    let bundle = with_terms(&bundle(sequence), |terms| {
+        terms.root = public_key(NEW_ROOT);
+    });
+    [signed_bundle(signers, &bundle)]
+}
+
+#[test]
+fn a_later_pin_outranks_whatever_the_old_root_key_has_signed_or_signs() {
+    let mut trust = Trust::with_pins(both_pins());
+    assert_eq!(trust.adopt(&[restored()]), Ok(true));
+    assert_eq!(trust.adopt(&under_new_root(&[NEW_ROOT], 6)), Ok(true));
+    assert_eq!(*trust.pins(), pin_of(NEW_ROOT).into());
+    // A restart with the same settings does not bring the old pin back.
+    let reloaded = Trust::from_json_with_pins(both_pins(), trust.to_json().as_bytes());
+    assert_eq!(reloaded.as_ref(), Ok(&trust));
+    for by_old_key in [restored(), signed_bundle(&[ROOT], &bundle(7))] {
+        assert_err!(trust.adopt(&[by_old_key]), TrustError::OtherRoot { .. });
+    }
+}
+
+#[test]
+fn only_a_listed_key_can_become_the_root_key_and_only_by_its_own_signature() {
+    let mut single = Trust::new(pin());
+    single.adopt(&chain()).unwrap();
+    let mut both = single.clone().repinned(both_pins());
+    assert_eq!(both.bundle(), single.bundle());
+    let genuine = under_new_root(&[NEW_ROOT], 6);
+    assert_err!(single.adopt(&genuine), TrustError::OtherRoot { .. });
+    let before = both.clone();
+    let [genuine] = genuine;
+    for forged in [
+        under_new_root(&[ROOT], 6),
+        under_new_root(&[1, 2, 3], 6),
+        [damaged(&genuine)],
+    ] {
+        assert!(both.adopt(&forged).is_err());
+        assert_eq!(both, before);
+    }
+}
+
+#[test]
+fn stored_trust_of_a_pin_that_the_owner_has_dropped_is_not_used() {
+    let mut old = Trust::new(pin());
+    old.adopt(&chain()).unwrap();
+    let load = |pin: Pin| Trust::from_json_with_pins(pin.into(), old.to_json().as_bytes());
+    assert_eq!(load(pin_of(NEW_ROOT)), Ok(Trust::new(pin_of(NEW_ROOT))));
+    let cluster = other_cluster();
+    assert_err!(
+        load(Pin { cluster, ..pin() }),
+        StoredTrustError::OtherPin { .. }
+    );
 }
 
 #[test]

@@ -175,7 +175,7 @@ impl Server {
                 false if files == before => continue,
                 false => Ok(old.settings.clone()),
             };
-            match settings.and_then(|settings| old.reloaded(settings)) {
+            match settings.and_then(|settings| self.reload(&old, settings)) {
                 Ok(site) => {
                     self.site.store(Arc::new(site));
                     tracing::info!("the settings are reloaded");
@@ -183,6 +183,15 @@ impl Server {
                 Err(error) => tracing::error!("the old settings stay in use: {error:#}"),
             }
         }
+    }
+
+    /// Builds the next site. The pins change last, so that settings with a mistake change nothing.
+    fn reload(&self, old: &Site, settings: Settings) -> Result<Site> {
+        let site = old.reloaded(settings)?;
+        if site.settings.pin != old.settings.pin {
+            self.gate.repin(site.settings.pins()?)?;
+        }
+        Ok(site)
     }
 }
 

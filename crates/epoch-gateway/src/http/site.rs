@@ -99,7 +99,7 @@ impl Site {
                 ensure!(new.$name == self.settings.$name, "changing {} takes a restart", stringify!($name));
             )*};
         }
-        fixed!(listen pin ledger schema endpoints ca cert key token_file audience signatures trust_file body_max log);
+        fixed!(listen ledger schema endpoints ca cert key token_file audience signatures trust_file body_max log);
         Ok(Self {
             sessions: Arc::clone(&self.sessions),
             tasks: Arc::clone(&self.tasks),

@@ -46,6 +46,10 @@ impl Issuer {
 }
 
 impl Cluster for Issuer {
+    fn repin(&self, _pins: epoch_core::Pins) -> Result<()> {
+        anyhow::bail!("the simulation has one root key")
+    }
+
     fn verify<'a>(
         &'a self,
         token: &'a str,

@@ -6,6 +6,9 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
         'version', (SELECT max(version) FROM epoch_guard.migration),
         'pin', 'epochd-root:' || cluster || ':' || epoch_guard.to_base64url(root),
+        'next_pins', ARRAY(
+            SELECT 'epochd-root:' || cluster || ':' || epoch_guard.to_base64url(next.root)
+            FROM epoch_guard.next_root next ORDER BY place),
         'incarnation', bundle -> 'incarnation',
         'bundle', bundle -> 'sequence',
         'bundle_expires_at', epoch_guard.as_time(bundle -> 'exp'),

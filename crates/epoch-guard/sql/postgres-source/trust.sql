@@ -5,41 +5,96 @@
 -- pin. Writers deliver the bundles, so without this a writer could add its own key, or bring back a
 -- retired one.
 --
+-- Invariant: the owner may list further pins, for root keys that will replace the one in use. A bundle
+-- under a later pin replaces any bundle under an earlier one, and the earlier pins are then dropped.
+-- Ranks are not compared across pins, because the thief of an old root key could have signed any rank.
+--
 -- The database fetches no bundles itself. It trusts a retired key until someone imports a newer bundle,
 -- or until the trusted bundle expires.
 
--- Sets which cluster the guard trusts. With `replace`, it may switch to another cluster: the fences
--- stay, and the bundle, statement and keys go. After a schema-only dump, this first restores the rows.
+-- The root keys that may follow `config.root`, in order. Every change also raises `config.generation`.
+CREATE TABLE epoch_guard.next_root (place integer PRIMARY KEY, root bytea NOT NULL);
+
+-- Returns the root keys that may follow the one in use, oldest first.
+CREATE FUNCTION epoch_guard.next_roots() RETURNS bytea[] LANGUAGE sql STABLE AS $$
+    SELECT ARRAY(SELECT root FROM epoch_guard.next_root ORDER BY place)
+$$;
+
+-- Parses pins that are separated by commas or white space.
+CREATE FUNCTION epoch_guard.read_pins(pins text, OUT cluster uuid, OUT roots bytea[])
+LANGUAGE plpgsql AS $$
+DECLARE
+    items CONSTANT text[] :=
+        array_remove(regexp_split_to_array(epoch_guard.trimmed(pins), '[,[:space:]]+'), '');
+BEGIN
+    cluster := epoch_guard.as_uuid(to_jsonb(split_part(items[1], ':', 2)));
+    roots := ARRAY(
+        SELECT epoch_guard.as_32_bytes(to_jsonb(root))
+        FROM unnest(items) WITH ORDINALITY listed (item, place), split_part(item, ':', 3) root
+        WHERE item = 'epochd-root:' || cluster || ':' || root ORDER BY place);
+    IF (cardinality(items) BETWEEN 1 AND 64
+        AND cardinality(items) = (SELECT count(DISTINCT root) FROM unnest(roots) root)
+    ) IS NOT TRUE THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'pin',
+            'the pin is not of the form epochd-root:<cluster id>:<root key>, '
+                || 'nor a list of up to 64 different pins of one cluster',
+            'take it from `epochctl key pin`');
+    END IF;
+END $$;
+
+-- Sets which cluster the guard trusts, by one pin or by a list, oldest first. The stored list only moves
+-- forward: it then begins at the first given pin that it has, and gains the given pins after that one.
+-- So a forgotten script neither brings back an old key nor drops the next one.
+--
+-- With `replace`, the given pins replace the stored ones, and may be of another cluster. If the pin in use
+-- changes, the fences stay, and the bundle, statement and keys go. After a schema-only dump, this first
+-- restores the rows.
 CREATE FUNCTION epoch_guard.pin(pin text, replace boolean DEFAULT false) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    pieces text[] := string_to_array(epoch_guard.trimmed(pin), ':');
-    new_cluster uuid := epoch_guard.as_uuid(to_jsonb(pieces[2]));
-    new_root bytea := epoch_guard.as_32_bytes(to_jsonb(pieces[3]));
     config epoch_guard.config;
+    new_cluster uuid;
+    given bytea[];
+    stored bytea[] := '{}';
+    shared bytea;
+    roots bytea[];
 BEGIN
     CALL epoch_guard.refill();
-    IF pieces[1] <> 'epochd-root' OR cardinality(pieces) <> 3
-        OR new_cluster IS NULL OR new_root IS NULL THEN
-        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'pin',
-            'the pin is not of the form epochd-root:<cluster id>:<root key>',
-            'take it from `epochctl key pin`');
-    END IF;
+    SELECT * INTO new_cluster, given FROM epoch_guard.read_pins(pin);
     SELECT * INTO config FROM epoch_guard.config FOR UPDATE;
-    IF (config.cluster, config.root) = (new_cluster, new_root) THEN
-        RETURN;
-    ELSIF config.root IS NOT NULL AND replace IS NOT TRUE THEN
+    IF config.cluster = new_cluster THEN
+        stored := config.root || epoch_guard.next_roots();
+    END IF;
+    IF replace OR config.root IS NULL THEN
+        roots := given[coalesce(array_position(given, stored[1]), 1):];
+    ELSIF given && stored THEN
+        shared := (SELECT root FROM unnest(given) WITH ORDINALITY listed (root, place)
+            WHERE root = ANY (stored) ORDER BY place LIMIT 1);
+        roots := stored[array_position(stored, shared):] || ARRAY(
+            SELECT root
+            FROM unnest(given[array_position(given, shared):]) WITH ORDINALITY listed (root, place)
+            WHERE root <> ALL (stored) ORDER BY place);
+    ELSE
         PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'other_pin',
             format('the guard has another pin, of the cluster %s', config.cluster),
             'check the pin; to replace it, run `epochctl guard install --pin PIN --replace-pin`');
     END IF;
-    UPDATE epoch_guard.config SET generation = generation + 1, cluster = new_cluster,
-        root = new_root, bundle = NULL, statement = NULL, keys = '{}' WHERE single;
+    IF roots = stored THEN
+        RETURN;
+    ELSIF roots[1] = stored[1] THEN
+        UPDATE epoch_guard.config SET generation = generation + 1 WHERE single;
+    ELSE
+        UPDATE epoch_guard.config SET generation = generation + 1, cluster = new_cluster,
+            root = roots[1], bundle = NULL, statement = NULL, keys = '{}' WHERE single;
+    END IF;
+    DELETE FROM epoch_guard.next_root WHERE place IS NOT NULL;
+    INSERT INTO epoch_guard.next_root
+    SELECT place, root FROM unnest(roots[2:]) WITH ORDINALITY listed (root, place);
 END $$;
 
 -- Imports a chain {"bundles": [...], "statements": [...]}, listed oldest first, and adopts its newest
 -- bundle. The import is atomic. Returns whether anything changed. Writers may call this, because only
--- signatures that lead back to the pin are accepted.
+-- signatures that lead back to a pin are accepted.
 CREATE FUNCTION epoch_guard.import_bundles(chain jsonb) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -48,6 +103,7 @@ DECLARE
     signed_text text;
     parts epoch_guard.part[];
     offered jsonb;
+    named_root bytea;
 BEGIN
     IF jsonb_typeof(chain -> 'bundles') IS DISTINCT FROM 'array'
         OR jsonb_typeof(chain -> 'statements') <> 'array' THEN
@@ -57,10 +113,19 @@ BEGIN
     END IF;
     FOR signed_text IN SELECT jsonb_array_elements_text(chain -> 'bundles') LOOP
         parts := epoch_guard.parts_of(signed_text, 'epoch-bundle+jwt');
-        offered := epoch_guard.read_bundle(parts[1].payload, old);
+        IF offered IS NULL THEN
+            -- If the chain begins under a later pin, verify it as a guard without a bundle would.
+            named_root := epoch_guard.as_32_bytes(epoch_guard.decode_object(parts[1].payload) -> 'root');
+            IF named_root = ANY (epoch_guard.next_roots()) THEN
+                new.root := named_root;
+                new.bundle := NULL;
+                new.statement := NULL;
+            END IF;
+        END IF;
+        offered := epoch_guard.read_bundle(parts[1].payload, new);
         IF new.bundle IS DISTINCT FROM old.bundle
             OR epoch_guard.rank_of(offered) > epoch_guard.rank_of(old.bundle) THEN
-            PERFORM epoch_guard.verify_successor(parts, offered, new.bundle, old.root);
+            PERFORM epoch_guard.verify_successor(parts, offered, new.bundle, new.root);
             new.bundle := offered;
         ELSE
             PERFORM epoch_guard.demand(
@@ -81,12 +146,14 @@ BEGIN
     END IF;
 
     new.keys := epoch_guard.keys_of(new.bundle);
-    UPDATE epoch_guard.config SET generation = generation + 1, bundle = new.bundle,
+    UPDATE epoch_guard.config SET generation = generation + 1, root = new.root, bundle = new.bundle,
         statement = new.statement, keys = new.keys WHERE generation = old.generation;
     IF NOT FOUND THEN
         -- A concurrent import has changed `config`, so start again.
         RETURN epoch_guard.import_bundles(chain);
     END IF;
+    DELETE FROM epoch_guard.next_root
+    WHERE place <= (SELECT place FROM epoch_guard.next_root WHERE root = new.root);
     PERFORM epoch_guard.store_comb(epoch_guard.as_32_bytes(value -> 'x')) FROM jsonb_each(new.keys);
     DELETE FROM epoch_guard.comb_entry WHERE public_key <> ALL (epoch_guard.negated_base()
         || ARRAY(SELECT epoch_guard.as_32_bytes(value -> 'x') FROM jsonb_each(new.keys)));
@@ -103,9 +170,10 @@ BEGIN
     PERFORM epoch_guard.demand(
         bundle -> 'iss' = to_jsonb('epochd:' || config.cluster)
             AND epoch_guard.as_32_bytes(bundle -> 'root') = config.root,
-        'other_pin', format('the bundle is not from the pinned cluster %s', config.cluster),
-        'check the endpoints; if the cluster was created anew, have the guard''s owner run '
-            || '`epochctl guard install --pin NEW_PIN --replace-pin`');
+        'other_pin', format('the bundle is not from the pinned cluster %s, or has another root key',
+            config.cluster),
+        'check the endpoints; if the cluster was created anew or has a new root key, have the '
+            || 'guard''s owner run `epochctl guard install --pin NEW_PIN --replace-pin`');
     PERFORM epoch_guard.demand(
         epoch_guard.has_only(bundle, 'iss', 'incarnation', 'sequence', 'root', 'iat', 'exp',
             'lifetime', 'max_age', 'keys')

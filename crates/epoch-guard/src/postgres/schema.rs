@@ -12,7 +12,7 @@ const DEFAULT_SCHEMA: &str = "epoch_guard";
 const NAME_BYTES_MAX: usize = 63;
 
 /// The last step.
-pub const VERSION: i32 = 20;
+pub const VERSION: i32 = 21;
 /// The schema version (migration step) that writers need. They pass it to the SQL function
 /// `require_version`.
 pub(super) const WRITERS_VERSION: i32 = 6;
@@ -61,6 +61,7 @@ pub const STEPS: &[Step] = steps![
     18 "018_first_use.sql",
     19 "019_failures.sql",
     20 "020_maintenance.sql",
+    21 "021_pins.sql",
 ];
 
 /// One migration file.

@@ -63,6 +63,11 @@ impl LocalCluster {
     /// Restores a backup of this cluster into a second cluster, and starts no node. The clocks of
     /// the restore and of the new nodes are off by `skew_ms`.
     pub fn restored(&self, backup: &Path, skew_ms: i64) -> Result<Self> {
+        self.restored_with(backup, skew_ms, &[])
+    }
+
+    /// Like [`restored`](Self::restored), with further flags for `epochd restore`.
+    pub fn restored_with(&self, backup: &Path, skew_ms: i64, flags: &[&str]) -> Result<Self> {
         let mut restored = Self::empty(&self.epochd, u16::try_from(self.nodes.len())?)?;
         restored.make_bendable()?;
         let root = self.path().join(ROOT_KEY);
@@ -71,6 +76,7 @@ impl LocalCluster {
         restore
             .arg("restore")
             .arg(backup)
+            .args(flags)
             .arg("--root-key")
             .arg(&root);
         for id in restored.ids() {

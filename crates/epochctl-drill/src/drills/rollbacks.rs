@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_client::{Client, v1};
+use epoch_client::v1;
 use epoch_core::{Cursor, Reason};
 use epoch_lab::{Event, NodeState, RestoredBackup};
 use epoch_launcher::{eventually, folder, wait};
@@ -154,13 +154,22 @@ pub(super) async fn cluster(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     )
 }
 
-async fn save(client: &Client, file: &Path) -> Result<()> {
-    let mut backup = client.backup().await?;
+/// Saves a backup, and returns what the recording needs to know if it is restored.
+pub(super) async fn save(run: &Run, file: &Path) -> Result<RestoredBackup> {
+    let sent_us = run.log.now_us();
+    let mut backup = run.client().backup().await?;
     let mut bytes = Vec::new();
     while let Some(chunk) = backup.next().await? {
         bytes.extend(chunk.data);
     }
-    Ok(fs::write(file, bytes)?)
+    fs::write(file, bytes)?;
+    let Cursor { index, .. } = cursor_now(run.client(), &run.prefix).await?;
+    Ok(RestoredBackup {
+        incarnation: run.client().status().await?.incarnation.parse()?,
+        index,
+        sent_us,
+        returned_us: run.log.now_us(),
+    })
 }
 
 pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
@@ -168,15 +177,7 @@ pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Res
     let backup = folder.path().join("backup");
     let scope = run.new_scope("report")?;
     let mut resource = Resource::sqlite(run)?;
-    let sent_us = run.log.now_us();
-    save(run.client(), &backup).await?;
-    let Cursor { index, .. } = cursor_now(run.client(), &run.prefix).await?;
-    let restored = RestoredBackup {
-        incarnation: run.client().status().await?.incarnation.parse()?,
-        index,
-        sent_us,
-        returned_us: run.log.now_us(),
-    };
+    let restored = save(run, &backup).await?;
     let saved_ms = epoch_clock::unix_ms();
     let mut holders: Vec<(RecordedSession, HeldGrant)> = Vec::new();
     // In the second restore, the clocks are set behind those of the first restore. So only the root

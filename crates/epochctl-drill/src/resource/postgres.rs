@@ -35,22 +35,24 @@ impl PostgresResource {
                 .execute(&mut connection)
                 .await?;
         }
+        let pin = sqlx::query("SELECT epoch_guard.pin($1)").bind(run.access.pin.to_string());
+        pin.execute(&mut connection).await?;
         let (bundles, statements) = run.client().bundles(0).await?;
-        let bundles: Vec<_> = bundles.iter().map(SignedBundle::to_text).collect();
-        let chain = serde_json::json!({ "bundles": bundles, "statements": statements });
-        for (sql, argument) in [
-            ("SELECT epoch_guard.pin($1)", run.access.pin.to_string()),
-            (
-                "SELECT epoch_guard.import_bundles($1::jsonb)",
-                chain.to_string(),
-            ),
-        ] {
-            sqlx::query(sql)
-                .bind(argument)
-                .execute(&mut connection)
-                .await?;
-        }
+        let guard = &resource.guard;
+        guard
+            .import_bundles(&mut connection, &bundles, &statements)
+            .await?;
         Ok(resource)
+    }
+
+    /// Returns false if the guard refuses the chain.
+    pub(super) async fn import(&self, chain: &[SignedBundle]) -> Result<bool> {
+        let mut connection = self.connect().await?;
+        match self.guard.import_bundles(&mut connection, chain, &[]).await {
+            Ok(_is_new) => Ok(true),
+            Err(error) if error.refusal().is_some() => Ok(false),
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn connect(&self) -> Result<PgConnection> {

@@ -1,7 +1,7 @@
 //! `explain`: where a certificate came from, and what became of its grant.
 
 use epoch_client::Client;
-use epoch_core::{Claims, ClusterId, Holder, NodeId, Pin, Verifier, VerifyError};
+use epoch_core::{Claims, ClusterId, Holder, NodeId, Pins, Verifier, VerifyError};
 use epoch_proto::v1::{HistoryGrant, ListHistoryRequest};
 use serde::Serialize;
 use serde_json::json;
@@ -21,7 +21,7 @@ pub(crate) struct ExplainArgs {
     certificate: String,
     /// The cluster and its root key, as `key pin` prints them. Default: trust the endpoints.
     #[arg(long)]
-    pin: Option<Pin>,
+    pin: Option<Pins>,
 }
 
 #[derive(Debug, Serialize)]
@@ -67,8 +67,8 @@ impl ExplainArgs {
 
         let client = cli.client()?;
         let chain = SuppliedChain::fetch(&client, 0).await?;
-        let pin = self.pin.map_or_else(|| chain.own_pin(), Ok)?;
-        chain.trust(&pin)?;
+        let pins = chain.pins_or_own(self.pin)?;
+        let pin = chain.trust(&pins)?.pin().clone();
         let (signers, fate) = if cluster == pin.cluster {
             let fate = Fate::of(&client, &claims).await;
             (signers(&token, &claims, &chain), fate)

@@ -15,7 +15,7 @@ mod upgrade;
 
 use std::process::ExitCode;
 
-use epoch_core::Scope;
+use epoch_core::{Pin, Pins, Scope};
 use epoch_guard::postgres::{STEPS, Schema, VERSION};
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ pub(crate) use self::database::DatabaseArgs;
 use self::json::{cell, items};
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
-use crate::output::{or_dash, table};
+use crate::output::{or_dash, remark, table};
 use crate::{files, times, writer};
 
 #[derive(Debug, clap::Subcommand)]
@@ -198,5 +198,16 @@ impl AdvanceArgs {
         let guard = connection.guard();
         let receipt = guard.advance(&mut connection.driver, &self.scope, &certificate);
         writer::print_receipt(cli, &receipt.await?)
+    }
+}
+
+/// Names the given pins that a guard has not kept. They may be outdated, or in the wrong order.
+fn remark_on_ignored_pins(given: &Pins, stored: &Pins) {
+    let is_ignored = |pin: &&Pin| stored.starting_at(&pin.root).is_none();
+    for pin in given.iter().filter(is_ignored) {
+        remark(format!(
+            "{pin} is not trusted, because it is listed before the pin in use. If it is the next \
+             root key's pin, list it last"
+        ));
     }
 }

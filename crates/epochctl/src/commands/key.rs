@@ -1,10 +1,11 @@
 //! `key`: signing keys, trust bundles and the pin.
 
+mod new_root;
 mod retire;
 mod sign;
 
 use epoch_client::Client;
-use epoch_core::{Pin, SignedBundle, TextKind};
+use epoch_core::{Pin, Pins, SignedBundle, TextKind};
 use epoch_proto::v1;
 use serde_json::json;
 
@@ -41,8 +42,10 @@ pub(crate) enum KeyCommand {
         after: Option<u64>,
         /// First verify the whole chain under this pin.
         #[arg(long, value_name = "PIN")]
-        check: Option<Pin>,
+        check: Option<Pins>,
     },
+    /// Make a root key that is to replace the chain's, offline. Prints both pins for the resources.
+    NewRoot(new_root::NewRootArgs),
     /// Sign the successor of a chain's newest bundle with the root key, offline.
     Sign(sign::KeySignArgs),
     /// Send the cluster a bundle that the root key has signed.
@@ -72,6 +75,7 @@ impl KeyCommand {
                 cli.printer.result(&json!({ "pin": pin }), || &pin)
             }
             Self::Bundle { after, check } => bundle(cli, after.unwrap_or(0), check).await,
+            Self::NewRoot(args) => args.run(cli),
             Self::Sign(args) => args.run(cli),
             Self::Submit { bundle } => submit(cli, &bundle).await,
         }
@@ -120,11 +124,8 @@ async fn fetch_pin(client: &Client) -> CliResult<Pin> {
         let message = "the cluster has no trust bundle yet";
         return Err(CliError::local(message, "try again in a moment"));
     };
-    let terms = newest.bundle().terms();
-    let cluster = terms.cluster;
-    let root = terms.root.clone();
-    let pin = Pin { cluster, root };
-    chain.trust(&pin)?;
+    let pin = newest.bundle().terms().pin();
+    chain.trust(&pin.clone().into())?;
     remark(
         "this root key is only what the answering node claims: before you pin it, compare it with \
          the operator's (`epochctl key pin --root FILE`)",
@@ -132,7 +133,7 @@ async fn fetch_pin(client: &Client) -> CliResult<Pin> {
     Ok(pin)
 }
 
-async fn bundle(cli: &Globals, after: u64, check: Option<Pin>) -> CliResult {
+async fn bundle(cli: &Globals, after: u64, check: Option<Pins>) -> CliResult {
     // Checking needs the whole chain, because the root key signs only the chain's beginning.
     let first = if check.is_some() { 0 } else { after };
     let chain = SuppliedChain::fetch(&cli.client()?, first).await?;

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_client::Tls;
 use epoch_core::{
-    Certificate, ClusterId, JWKS_BYTES_MAX, KeySet, Pin, Scope, TextKind, Verifier, error_chain,
+    Certificate, ClusterId, JWKS_BYTES_MAX, KeySet, Pins, Scope, TextKind, Verifier, error_chain,
 };
 use serde_json::{Value, json};
 
@@ -31,7 +31,7 @@ pub(crate) struct VerifyArgs {
     /// from the endpoints. To work offline, save it with `epochctl key bundle > chain.json` and add
     /// --bundle chain.json.
     #[arg(long, group = "trusted", conflicts_with = "cluster")]
-    pin: Option<Pin>,
+    pin: Option<Pins>,
     /// The chain of trust bundles, as `key bundle` printed it: a file, `-`, or a URL.
     #[arg(long, requires = "pin", conflicts_with = "jwks")]
     #[arg(value_name = "FILE|URL")]
@@ -90,7 +90,7 @@ impl VerifyArgs {
         show(cli, &certificate, now_ms)
     }
 
-    async fn pinned_verifier(&self, cli: &Globals, pin: &Pin, now_ms: u64) -> CliResult<Verifier> {
+    async fn pinned_verifier(&self, cli: &Globals, pin: &Pins, now_ms: u64) -> CliResult<Verifier> {
         let chain = match &self.bundle {
             Some(given) => {
                 SuppliedChain::parse(&read_or_fetch(cli, given, "chain", CHAIN_BYTES_MAX).await?)?

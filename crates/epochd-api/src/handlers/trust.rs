@@ -5,7 +5,7 @@ use std::sync::Arc;
 use epoch_core::{KeyId, KeySet, NodeId, Pin, Reason, SignedBundle, Statement, error_chain};
 use epoch_proto::{duration, v1};
 use epochd_machine::commands::{PutBundle, PutStatement, RetireKey, RotateKeys};
-use epochd_machine::{KeyStatus, Outcome, State};
+use epochd_machine::{Format, KeyStatus, Outcome, State};
 
 use crate::auth::access::AccessTarget;
 use crate::context::Api;
@@ -102,7 +102,7 @@ impl Api {
         Ok(v1::RetireResponse { retired })
     }
 
-    /// Installs a trust bundle that the root key has signed.
+    /// Installs a trust bundle that the root key has signed, or a new root key that replaces it.
     pub(crate) async fn put_bundle(
         &self,
         request: v1::PutBundleRequest,
@@ -116,9 +116,13 @@ impl Api {
                 "it must be signed by the root key; the nodes make all other bundles themselves";
             return Err(ApiError::field("bundle", why));
         }
+        let sequence = bundle.bundle().terms().sequence;
+        if bundle.bundle().terms().pin() != self.pin()? {
+            self.require_format(Format::FIFTH, "bundle", "a new root key")?;
+            epochd_consensus::plant!(OldRootKept => return Ok(v1::PutBundleResponse { sequence }));
+        }
         let now_s = self.node.now_ms() / 1_000;
         check_root_bundle(&self.node.state.read(), &bundle, now_s).in_field("bundle")?;
-        let sequence = bundle.bundle().terms().sequence;
         let bundle = Arc::new(bundle);
         self.operate(PutBundle { by, bundle }).await?;
         Ok(v1::PutBundleResponse { sequence })
@@ -131,20 +135,16 @@ impl Api {
     ) -> Result<v1::PutStatementResponse> {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::PUT_STATEMENT, AccessTarget::Nothing)?;
-        let root = {
-            let state = self.node.state.read();
-            let current = state.bundle().ok_or_else(no_bundle)?;
-            current.bundle().terms().root.clone()
-        };
-        let pin = Pin {
-            cluster: self.node.bootstrap.cluster_id,
-            root,
-        };
-        Statement::verify(&request.statement, &pin, self.node.now_ms())
+        Statement::verify(&request.statement, &self.pin()?, self.node.now_ms())
             .map_err(|error| ApiError::field("statement", error_chain(&error)))?;
         let text = request.statement.into();
         self.operate(PutStatement { by, text }).await?;
         Ok(v1::PutStatementResponse {})
+    }
+
+    fn pin(&self) -> Result<Pin> {
+        let state = self.node.state.read();
+        Ok(state.bundle().ok_or_else(no_bundle)?.bundle().terms().pin())
     }
 
     /// Returns the public keys of the newest bundle.

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::io::BufRead;
 
-use epoch_core::{Pin, Trust};
+use epoch_core::{Pins, Trust};
 
 use super::log::AuditedLog;
 use super::rivals::Rivals;
@@ -49,9 +49,9 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    pub(super) fn new(pin: &Pin, hindsight: Hindsight) -> Self {
+    pub(super) fn new(pins: &Pins, hindsight: Hindsight) -> Self {
         Self {
-            trust: Trust::new(pin.clone()),
+            trust: Trust::with_pins(pins.clone()),
             logs: Vec::new(),
             hindsight,
         }
@@ -60,8 +60,8 @@ impl Pass {
     /// Checks the next archive.
     pub(super) fn add(&mut self, source: impl BufRead) -> Result<(), ArchiveError> {
         let mut lines = Lines::new(source);
-        let head = lines.head()?.verify(self.trust.pin())?;
-        // Keys that an earlier archive shows as retired must not sign a later one.
+        let head = lines.head()?.verify(self.trust.pins())?;
+        // Keys that an earlier archive shows as retired or replaced must not sign a later one.
         self.trust
             .adopt(&head.chain)
             .map_err(ArchiveError::OtherChain)?;

@@ -73,7 +73,7 @@ fn keys_sign_only_for_their_own_incarnation_and_pin() {
     let mut pin = root(1).pin();
     pin.root = key(99).verifying_key().clone();
     assert!(matches!(
-        old.head(&log, 0).verify(&pin),
+        old.head(&log, 0).verify(&pin.into()),
         Err(ArchiveError::Untrusted(_))
     ));
     let own = std::mem::replace(&mut old.origin, Signers::of(2).origin);
@@ -97,7 +97,7 @@ fn a_cosignature_counts_only_for_its_key_time_and_checkpoint() {
             witnessed,
             ..head(3)
         }
-        .verify(&root(1).pin())
+        .verify(&root(1).pin().into())
         .unwrap();
         let plain = NoteKey::of_node("w", key(secret).verifying_key()).to_string();
         assert_eq!(NoteKey::of_witness(&format!("x{plain}")), None);

@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 
-use epoch_core::{Bundle, Principal, SignedBundle};
+use epoch_core::{Bundle, BundleTerms, Principal, SignedBundle, VerifyingKey};
 
 use crate::{
-    Applying, AuditAction, BUNDLES_MAX, CommandError, CommandKind, CommandResult, KEYS_OF_NODE_MAX,
-    OfferRow, Outcome, RotationRow, State, stored_struct,
+    Applying, AuditAction, BUNDLES_MAX, CommandError, CommandKind, CommandResult, Format,
+    KEYS_OF_NODE_MAX, OfferRow, Outcome, RotationRow, State, stored_struct,
 };
 
 /// Adds the first trust bundle, or the successor of the newest. Its signatures authorise it, so no
 /// permission is needed.
+///
+/// Exception: from format 5 on, a bundle may be signed by a new root key, which then replaces the
+/// old one. Only an operator's permission authorises that. The old key has no say, because it may
+/// be lost or stolen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutBundle {
     /// The operator who sent the command, if known.
@@ -25,7 +29,12 @@ impl CommandKind for PutBundle {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
         let terms = self.bundle.bundle().terms();
         let by_root = self.bundle.names_signer(terms.root.id());
-        let result = self.put(cx.state, by_root);
+        let old_root = cx.state.pin().map(|pin| pin.root);
+        let may_replace = by_root && cx.state.format() >= Format::FIFTH;
+        if may_replace && old_root.as_ref().is_some_and(|old| *old != terms.root) {
+            return self.replace_root(cx);
+        }
+        let result = self.put(cx.state, old_root.as_ref().unwrap_or(&terms.root), by_root);
         cx.check_clock();
         if !by_root {
             return result;
@@ -36,7 +45,22 @@ impl CommandKind for PutBundle {
 }
 
 impl PutBundle {
-    fn put(&self, state: &mut State, by_root: bool) -> CommandResult {
+    fn replace_root(&self, cx: &mut Applying<'_>) -> CommandResult {
+        let BundleTerms { sequence, root, .. } = self.bundle.bundle().terms();
+        let target = format!(
+            "bundle {sequence}, signed by the new root key {}",
+            root.id()
+        );
+        cx.operate(&self.by, AuditAction::BundlePut, &target, |cx| {
+            let outcome = self.put(cx.state, root, true)?;
+            cx.state.drop_statements();
+            cx.check_clock();
+            Ok(outcome)
+        })
+    }
+
+    /// Adds the bundle, if it follows the newest one under `root`.
+    fn put(&self, state: &mut State, root: &VerifyingKey, by_root: bool) -> CommandResult {
         let signed = &self.bundle;
         let new = self.bundle.bundle();
         let terms = new.terms();
@@ -64,7 +88,7 @@ impl PutBundle {
         let old = state.bundle().map(|current| current.bundle().clone());
         let follows = old
             .as_ref()
-            .is_none_or(|old| signed.check_successor(old, &old.terms().root).is_ok());
+            .is_none_or(|old| signed.check_successor(old, root).is_ok());
         // A root-signed bundle must also verify with the root key alone, because a new verifier
         // starts at that bundle and knows no other key.
         if !follows || (by_root && signed.check_first(&terms.root).is_err()) {

@@ -81,6 +81,14 @@ impl State {
         self.rows.statements.values().map(|row| &*row.text)
     }
 
+    /// Drops the statements of a root key that is replaced. They no longer verify, and one with a
+    /// later date would block the new key's statements.
+    pub(crate) fn drop_statements(&mut self) {
+        while let Some(&(topic, _)) = self.rows.statements.first() {
+            self.rows.statements.remove(&topic);
+        }
+    }
+
     /// Returns how far replicated time is ahead of real time, in milliseconds. For that long, a
     /// disk rollback could repeat an epoch.
     #[must_use]

@@ -7,7 +7,8 @@ use epoch_guard::sqlite::{SqliteGuard, SqliteSettings, Write};
 use rusqlite::Connection;
 
 pub(crate) async fn follow(client: Client, pin: &str) -> anyhow::Result<TrustFollower> {
-    Ok(TrustFollower::start(client, pin.parse()?, TrustSettings::default()).await?)
+    let settings = TrustSettings::default();
+    Ok(TrustFollower::start_with_pins(client, pin.parse()?, settings).await?)
 }
 
 pub(crate) async fn epoch_of(trust: &TrustFollower, id: &str, token: &str) -> anyhow::Result<u64> {

@@ -87,7 +87,18 @@ pub(crate) fn all() -> Vec<Sample> {
             "valid-ticket",
             format!("epochd-ticket-{}", "A".repeat(86)),
         ),
+        sample(
+            "enrolment",
+            "valid-peer-cas",
+            r#"{"deliver":{"challenge":"c","delivery":{"peer_cas":"pem"}}}"#,
+        ),
         sample("enrolment", "refused-three-nodes", "a:1,b:1,c:1"),
+        sample(
+            "pins",
+            "valid-two",
+            format!("{}, {}\r\n", root_pin(1), root_pin(2)),
+        ),
+        sample("pins", "refused-twice", format!("{0},{0}", root_pin(1))),
         sample("cluster_name", "valid-header", name.to_string()),
         sample("cluster_name", "refused-half", cluster.to_string()),
         sample(
@@ -466,4 +477,11 @@ fn fences() -> [Sample; 7] {
         sample("proc_receive", "valid-push", push),
         sample("proc_receive", "refused-space", push.replace('/', " ")),
     ]
+}
+
+fn root_pin(number: u8) -> epoch_core::Pin {
+    epoch_core::Pin {
+        root: epoch_core::VerifyingKey::new([number; 32]),
+        ..pin()
+    }
 }

@@ -134,6 +134,8 @@ mod slow {
         history_not_flushed,
         #[ignore = "needs tools (postgres): run scripts/test slow"]
         expiry_as_stall,
+        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        old_root_kept,
     }
 
     #[tokio::test]

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2034 # The page reads NODES and DATA_DIR.
 # Rehearses operate/runbook.md on three local nodes: causes each incident, runs the page's commands, and
-# checks their effect. rehearsal.rs replaces each RUNBOOK line with the page's next `sh` block.
+# checks their effect. rehearsal.rs replaces each PAGE line with the page's next `sh` block.
 
 CLIENT=(- 127.0.0.1:7600 127.0.0.1:7601 127.0.0.1:7602)
 PEER=(- 127.0.0.1:7610 127.0.0.1:7611 127.0.0.1:7612)
@@ -26,25 +26,33 @@ stop() {
 # Runs `epochctl $2...`, and fails unless its JSON output meets the jq condition $1.
 expect() { epochctl "${@:2}" -o json | jq -e "$1"; }
 
+as_worker() { epochctl run jobs/1 --holder agent --ttl 10s --token-file keys/worker-agent.token "$@"; }
+
+# Whether the peer port of host $2 serves a caller with the peer certificate in the folder $1.
+admits_peer() { curl -ksS --http2 --cert "$1/tls/peer.pem" --key "$1/tls/peer-key.pem" "https://${PEER[$2]}"; }
+
 EPOCHD_TICKET=$(epochctl cluster ticket --keys keys)
 export EPOCHD_TICKET EPOCHCTL_CA=keys/client-ca.pem EPOCHCTL_TOKEN_FILE=keys/operator.token
 start 1 2 3
-env -u EPOCHCTL_CA -u EPOCHCTL_TOKEN_FILE epochctl cluster form --keys keys "${CLIENT[@]:1}"
+env -u EPOCHCTL_CA -u EPOCHCTL_TOKEN_FILE epochctl cluster form --keys keys --worker agent=jobs/ "${CLIENT[@]:1}"
 epochctl permission grant ops --prefix jobs/ --verbs acquire
 
-# RUNBOOK: epochctl status
+# PAGE: epochctl status
 
-# Node 3 loses its disk. A node with a new id must take its place.
+# The disk of node 3 is stolen. A node with a new id must take its place, and its key must leave the bundle.
 stop 3
-rm -r host3
+mv host3 stolen
+admits_peer stolen 1
+epochctl backup save before-theft.backup
 start 3
-# RUNBOOK: epochctl cluster form --keys keys --replace
+# PAGE: epochctl cluster form --keys keys --replace
 expect '[.members[].id] | sort == [1, 2, 4]' member list
+expect '[.keys[].node] | sort == [1, 2, 4]' key list
 
 # A stopped node's folder passes the inspection, and the node still starts from it.
 stop 3
 DATA_DIR=host3
-# RUNBOOK: epochd inspect
+# PAGE: epochd inspect
 start 3
 until epochctl status --endpoints "${CLIENT[3]}" &>/dev/null; do sleep 0.2; done
 
@@ -53,31 +61,51 @@ session=$(epochctl session open --holder ops --ttl 5m -o json | jq -r .session_i
 epoch=$(epochctl acquire jobs/1 --session "$session" -o json | jq .epoch)
 epochctl record put jobs/1 kept --session "$session" --epoch "$epoch"
 epochctl session close "$session"
-# RUNBOOK: epochctl record list
+# PAGE: epochctl record list
 epochctl record get jobs/1 | grep kept
 
-# RUNBOOK: epochctl statement make
+# PAGE: epochctl statement make
 
 # The revoke yields a certificate that can raise a restored resource's fence.
-# RUNBOOK: epochctl revoke
+# PAGE: epochctl revoke
 epochctl verify @barrier.jwt --scope reports/note --pin "$(epochctl key pin --root keys/root-key.json)"
 
 # Two of the three nodes are lost. The last one gives a backup while it runs, and another from its folder.
 stop 2 3
-# RUNBOOK: epochctl backup save --stale
+# PAGE: epochctl backup save --stale
 epochctl backup status stale.backup
 stop 1
 DATA_DIR=host1
-# RUNBOOK: epochd backup
+# PAGE: epochd backup
 
-# The restored cluster has the old record, and grants again. Host 3 runs node 4 since the replacement.
-# RUNBOOK: epochd restore
-rm -r host1 host2 host3
-mv restored/node1 host1
-mv restored/node2 host2
-mv restored/node4 host3
-start 1 2 3
-# RUNBOOK: epochctl cluster form --keys keys $NODES
+restore() {
+    rm -rf restored
+# PAGE: epochd restore
+    rm -r host1 host2 host3
+    mv restored/node1 host1
+    mv restored/node2 host2
+    mv "restored/node$1" host3
+    start 1 2 3
+# PAGE: epochctl cluster form --keys keys $NODES
+    as_worker -- true
+}
+
+# The restored cluster has the old record, and grants to the old worker. Host 3 runs node 4 since the
+# replacement.
+restore 4
 epochctl record get jobs/1 | grep kept
-epochctl run jobs/1 --holder ops --ttl 10s -- true
+
+# A backup from before the theft has node 3 again, but the thief's certificate for that id is of no use.
+stop 1 2 3
+mv before-theft.backup last.backup
+restore 3
+admits_peer host3 1
+if admits_peer stolen 1; then false; fi
+
+# The keys folder has the restored cluster's peer CA, so it can still replace a node.
+stop 2
+rm -r host2
+start 2
+epochctl cluster form --keys keys --replace "${CLIENT[@]:1}"
+as_worker -- true
 stop 1 2 3

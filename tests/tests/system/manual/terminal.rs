@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
 use super::page::ManualPage;
-use super::{ROOT, rehearsal};
+use super::{EXAMPLES, ROOT, rehearsal};
 
 /// The time limit for a page, far more than the longest page takes. A waiting loop that reaches it
 /// has hung.
@@ -34,6 +34,8 @@ pub(super) enum PageFolder {
     Empty,
     /// An empty folder, in which `rehearsal.sh` starts nodes and causes the runbook's faults.
     Rehearsal,
+    /// An empty folder and a new PostgreSQL server, for `root_key.sh`.
+    RootKey,
 }
 
 const START_DEV: &str = "epochd dev 2>dev.log &
@@ -46,23 +48,31 @@ pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()
     let [work, output, script] = ["work", "output", "script"].map(|name| outside.path().join(name));
     fs::create_dir(&work)?;
     let mut commands = "set -euo pipefail\ntrap 'echo \"FAILED: $BASH_COMMAND\"' ERR\n".to_owned();
-    if !matches!(folder, PageFolder::Empty | PageFolder::Rehearsal) {
+    if matches!(
+        folder,
+        PageFolder::Checkout | PageFolder::Database | PageFolder::Python
+    ) {
         std::os::unix::fs::symlink(Path::new(ROOT).join("crates"), work.join("crates"))?;
         commands += START_DEV;
     }
     if matches!(folder, PageFolder::Python) {
         crate::python::lay_out(&outside.path().join("epochd"))?;
+    }
+    if matches!(folder, PageFolder::Python | PageFolder::RootKey) {
         let (venv, package) = (installed("python/venv/bin")?, outside.path());
         let gateway = binary("epoch-gateway")?.with_file_name("");
         commands += &format!("export PATH={venv:?}:{gateway:?}:$PATH PYTHONPATH={package:?}\n");
     }
-    if matches!(folder, PageFolder::Rehearsal) {
-        commands += &rehearsal::script_with(page)?;
-    } else {
-        commands.extend(page.blocks("sh"));
+    match folder {
+        PageFolder::Rehearsal => commands += &rehearsal::script_with(rehearsal::RUNBOOK, page)?,
+        PageFolder::RootKey => {
+            commands += &format!("EXAMPLES={EXAMPLES:?}\n");
+            commands += &rehearsal::script_with(rehearsal::ROOT_KEY, page)?;
+        }
+        _ => commands.extend(page.blocks("sh")),
     }
     let postgres = match folder {
-        PageFolder::Database => Some(database().await?),
+        PageFolder::Database | PageFolder::RootKey => Some(database().await?),
         PageFolder::Checkout | PageFolder::Python | PageFolder::Empty | PageFolder::Rehearsal => {
             None
         }

@@ -1,13 +1,15 @@
 //! Trust bundles and statements: the SQL adopts exactly what epoch-core adopts.
 
 use anyhow::Result;
-use epoch_core::{Reason, SignedBundle, Trust};
+use epoch_core::{Pins, Reason, SignedBundle, Trust};
+use rand::RngExt as _;
+use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 use tokio_postgres::Client;
 
 use super::{
     CLUSTER, ROOT, admit, bundle, certificate, claims, connect, first_bundle, guarded, key, now_s,
-    refusal, signed,
+    pin, refusal, signed,
 };
 
 const BUNDLE: &str = "epoch-bundle+jwt";
@@ -84,7 +86,7 @@ async fn chains_are_judged_as_epoch_core_judges_them() -> Result<()> {
     let postgres = guarded(&first).await?;
     let app = connect(&postgres.url("app", "db")).await?;
     for (number, (expected, chain)) in cases.into_iter().enumerate() {
-        let mut trust = Trust::new(super::pin());
+        let mut trust = Trust::new(pin());
         trust.adopt(&[SignedBundle::parse(&first)?])?;
         let parsed: Result<Vec<_>, _> = chain.iter().map(|b| SignedBundle::parse(b)).collect();
         let by_core = parsed.ok().and_then(|chain| trust.adopt(&chain).ok());
@@ -144,5 +146,76 @@ async fn a_new_key_a_retired_one_an_expired_bundle_and_a_statement_take_effect()
         assert_eq!(import(&app, &chain).await?, imported);
         assert_eq!(admit(&app, &far, "a").await?, expected);
     }
+    Ok(())
+}
+
+/// Takes random steps with four root keys: the owner gives pins, and a writer imports bundles.
+#[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+async fn lists_of_pins_move_as_they_do_in_epoch_core() -> Result<()> {
+    let mut random = epoch_tests::seed::rng(0)?;
+    let now = now_s();
+    let postgres = guarded(&first_bundle(now)).await?;
+    let owner = connect(&postgres.url("test", "db")).await?;
+    let app = connect(&postgres.url("app", "db")).await?;
+    let mut trust = Trust::new(pin());
+    trust.adopt(&[SignedBundle::parse(&first_bundle(now))?])?;
+    let root_of = |seed: u8| key(seed).verifying_key().to_base64url();
+    let roots = [ROOT, 101, 102, 103];
+    let mut changes_of_root = 0;
+    for step in 0..120 {
+        if random.random_bool(0.4) {
+            let count = random.random_range(1..=3);
+            let spell = |seed: &u8| format!("epochd-root:{CLUSTER}:{}", root_of(*seed));
+            let text: Vec<_> = roots.sample(&mut random, count).map(spell).collect();
+            let text = text.join(", ");
+            let given: Pins = text.parse()?;
+            let replace = random.random_bool(0.2);
+            let expected = match replace {
+                true => Some(given),
+                false => trust.pins().updated_by(&given),
+            };
+            let pinned = owner
+                .execute("SELECT epoch_guard.pin($1, $2)", &[&text, &replace])
+                .await;
+            assert_eq!(
+                refusal(pinned)?.is_none(),
+                expected.is_some(),
+                "step {step}"
+            );
+            trust = expected.into_iter().fold(trust, Trust::repinned);
+        } else {
+            let root = roots[random.random_range(0..roots.len())];
+            let signer = if random.random_bool(0.8) { root } else { ROOT };
+            let mut payload = bundle(random.random_range(2..1_000) * 1_000 + step, now, &ROTATED);
+            payload["root"] = json!(root_of(root));
+            let text = signed(&[signer], BUNDLE, &payload);
+            let before = trust.pin().clone();
+            let expected = trust.adopt(&[SignedBundle::parse(&text)?]).ok();
+            assert_eq!(
+                import(&app, &json!({"bundles": [text]})).await?,
+                expected,
+                "step {step}"
+            );
+            changes_of_root += usize::from(before != *trust.pin());
+        }
+        let status = owner
+            .query_one("SELECT epoch_guard.status()::text", &[])
+            .await?;
+        let status: Value = serde_json::from_str(status.get(0))?;
+        let next: Vec<_> = trust
+            .pins()
+            .iter()
+            .skip(1)
+            .map(ToString::to_string)
+            .collect();
+        let sequence = trust.bundle().map(|bundle| bundle.terms().sequence);
+        assert_eq!(
+            json!([status["pin"], status["next_pins"], status["bundle"]]),
+            json!([trust.pin().to_string(), next, sequence]),
+            "step {step}"
+        );
+    }
+    assert!(changes_of_root > 0);
     Ok(())
 }

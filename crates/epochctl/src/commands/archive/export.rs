@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use epoch_client::Client;
-use epoch_core::Pin;
+use epoch_core::{Pin, SignedBundle};
 use epoch_proto::v1;
 use epochd_history::{
     ARCHIVE_FORMAT, ArchiveError, Checkpoint, Head, Note, SignedHead, append_line,
@@ -103,9 +103,15 @@ impl<'a> EarlierArchive<'a> {
     /// Returns the earlier archive's verified checkpoint, or `None` if that archive belongs to a
     /// different log than `origin`.
     fn end_in(&self, origin: &str, pin: &Pin) -> CliResult<Option<Checkpoint>> {
+        // Take the archive's own root key, which may have been replaced since. The export checks
+        // later that the cluster's log continues this checkpoint.
+        let first = self.head.bundles.first();
+        let first = first.and_then(|text| SignedBundle::parse(text).ok());
+        let own = first.map(|signed| signed.bundle().terms().pin());
+        let own = own.filter(|own| own.cluster == pin.cluster);
         let signed = self
             .head
-            .verify(pin)
+            .verify(&own.unwrap_or_else(|| pin.clone()).into())
             .map_err(|error| failed(self.path, &error))?;
         if signed.note.checkpoint.origin != origin {
             remark("a restore has begun a new log, so this archive starts from its beginning");
@@ -224,7 +230,7 @@ impl Export<'_> {
             checkpoint: reply.checkpoint,
             witnessed: reply.witnessed,
         };
-        let signed = head.verify(&pin).map_err(invalid_answers)?;
+        let signed = head.verify(&pin.into()).map_err(invalid_answers)?;
         if first > before && self.earlier.is_some() {
             let lost = first - before;
             remark(format!(

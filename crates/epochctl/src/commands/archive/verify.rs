@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, BufRead, Seek as _};
 use std::path::{Path, PathBuf};
 
-use epoch_core::{Pin, trimmed};
+use epoch_core::{Pins, trimmed};
 use epochd_history::{AuditedLog, BackupEnd, NoteKey, audit};
 use serde::Serialize;
 use serde_json::json;
@@ -25,9 +25,10 @@ pub(crate) struct VerifyArgs {
     /// The archives, oldest first, plain or in gzip. `-` is stdin.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// The cluster and its root key, as `key pin` prints them.
+    /// The cluster and its root key, as `key pin` prints them. For archives from before a
+    /// replacement of the root key, list the pins, oldest first.
     #[arg(long)]
-    pin: Pin,
+    pin: Pins,
     /// Demand that this witness has cosigned each log's last archive. Repeatable.
     #[arg(long, value_name = "VKEY", value_parser = witness_key)]
     witness: Vec<NoteKey>,

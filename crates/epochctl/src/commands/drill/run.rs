@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::value_parser;
-use epoch_core::{Holder, Pin, Reason, Scope};
+use epoch_core::{Holder, Pins, Reason, Scope};
 use epoch_lab::Recording;
 use epochctl_drill::report::Section;
 use epochctl_drill::{CredentialFile, DRILLS, Drill, NotRun, RunningCluster, Settings, Target};
@@ -63,7 +63,7 @@ struct RunningArgs {
     accept_disruption: bool,
     /// The cluster and its root key, as `key pin` prints them. Certificates must verify under it.
     #[arg(long)]
-    pin: Option<Pin>,
+    pin: Option<Pins>,
     /// For node-restart: a shell command that restarts node $DRILL_NODE on $DRILL_HOST.
     #[arg(long, value_name = "COMMAND")]
     restart_command: Option<String>,

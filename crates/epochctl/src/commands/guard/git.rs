@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use epoch_core::Pin;
+use epoch_core::Pins;
 use epochctl_git::HookSettings;
 use epochctl_git::install::{self, BranchRule, Changes, Installation};
 use serde_json::json;
@@ -17,10 +17,11 @@ use crate::output::{remark, table};
 pub(crate) struct GitGuardArgs {
     /// The repository's folder. Run this as the user who owns it.
     repository: PathBuf,
-    /// The cluster to trust, as `key pin` prints it. Needed the first time only.
+    /// The cluster to trust, as `key pin` prints it. Needed the first time only. To prepare for a
+    /// new root key, give OLD,NEW. Afterwards, NEW alone drops the old pin.
     #[arg(long)]
-    pin: Option<Pin>,
-    /// Replace a different pin. The fences stay.
+    pin: Option<Pins>,
+    /// Replace the pins, even if --pin has none of them. The fences stay.
     #[arg(long, requires = "pin")]
     replace_pin: bool,
     /// The trust bundles, as `key bundle` printed them: a file, or `-`. Default, with --pin: fetched
@@ -51,9 +52,9 @@ impl GitGuardArgs {
             install::remove(&self.repository).await?;
             return cli.printer.result(&json!({"removed": true}), || "removed");
         }
-        let has_pin = self.pin.is_some();
+        let given = self.pin.clone();
         let changes = Changes {
-            pin: self.pin,
+            pins: self.pin,
             replace_pin: self.replace_pin,
             protect: self.branch,
             unprotect: self.unprotect,
@@ -63,19 +64,24 @@ impl GitGuardArgs {
         let mut installation = Installation::prepare(&self.repository, changes).await?;
         if let Some(file) = &self.bundle {
             SuppliedChain::read(file)?.extend(installation.trust_mut())?;
-        } else if has_pin {
+        } else if given.is_some() {
             let chain = SuppliedChain::fetch_for_verifying(cli).await?;
             chain.extend(installation.trust_mut())?;
         }
+        let pins = installation.trust_mut().pins().clone();
+        if let Some(given) = given {
+            super::remark_on_ignored_pins(&given, &pins);
+        }
         let hook_command = git_hook::shell_command()?;
         let settings = installation.apply(&hook_command, remark).await?;
-        print(cli, &settings)
+        print(cli, &settings, &pins)
     }
 }
 
-fn print(cli: &Globals, settings: &HookSettings) -> CliResult {
+fn print(cli: &Globals, settings: &HookSettings, pins: &Pins) -> CliResult {
     let json = json!({
         "pin": settings.pin,
+        "pins": pins.to_string(),
         "branches": settings.branches,
         "audience": settings.audience,
         "signatures": settings.signatures,

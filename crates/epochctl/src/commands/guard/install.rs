@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-use epoch_core::Pin;
+use epoch_core::Pins;
 use epoch_guard::postgres::STEPS;
 
 use super::database::{DatabaseArgs, GuardConnection};
@@ -18,10 +18,11 @@ use crate::output::remark;
 pub(crate) struct InstallArgs {
     #[command(flatten)]
     database: DatabaseArgs,
-    /// The cluster to trust, as `key pin` prints it. Needed the first time only.
+    /// The cluster to trust, as `key pin` prints it. Needed the first time only. To prepare for a
+    /// new root key, give OLD,NEW. Afterwards, NEW alone drops the old pin.
     #[arg(long)]
-    pin: Option<Pin>,
-    /// Replace a different pin. The fences stay.
+    pin: Option<Pins>,
+    /// Replace the pins, even if --pin has none of them. The fences stay.
     #[arg(long, requires = "pin")]
     replace_pin: bool,
     /// The trust bundles, as `key bundle` printed them: a file, or `-`. Default: fetched from the
@@ -60,7 +61,11 @@ impl InstallArgs {
         let mut connection = self.database.open(cli).await?;
         install(cli, &mut connection, &self).await?;
         upgrade::finish(&mut connection).await?;
-        status::status(cli, connection).await
+        let status = status::read(connection).await?;
+        if let Some((given, stored)) = self.pin.zip(status::pins_in(&status)) {
+            super::remark_on_ignored_pins(&given, &stored);
+        }
+        status::print(cli, &status)
     }
 
     fn refuse_postgres_flags(&self) -> CliResult {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use epoch_core::Incarnation;
+use epoch_core::{Incarnation, Pins};
 use serde_json::{Value, json};
 
 use super::database::GuardConnection;
@@ -27,40 +27,71 @@ pub(super) async fn status(cli: &Globals, connection: GuardConnection) -> CliRes
 /// Prints what the database reports, and warns if the cluster has a newer trust bundle than the guard.
 pub(super) async fn check(cli: &Globals, connection: GuardConnection) -> CliResult<ExitCode> {
     let mut status = read(connection).await?;
-    match is_outdated(cli, &status).await {
-        Some(true) => {
-            if let Some(problems) = status["problems"].as_array_mut() {
-                problems.push(json!({
-                    "blocks": false,
-                    "problem": "the cluster has a newer trust bundle, so the guard may trust a retired key",
-                    "next_step": "run `epochctl guard install` to import it",
-                }));
-            }
-        }
+    match compare_with_cluster(cli, &status).await {
+        Some(Standing::Outdated) => warn(
+            &mut status,
+            "the cluster has a newer trust bundle, so the guard may trust a retired key",
+            "run `epochctl guard install` to import it",
+        ),
+        Some(Standing::OtherRoot) => warn(
+            &mut status,
+            "the cluster has a root key that the guard has no pin for, so the guard still trusts \
+             the old key, and gets no new bundles",
+            "get the new pin from the cluster's operator, and run `epochctl guard install --pin \
+             NEW_PIN --replace-pin`",
+        ),
         None if !status["bundle"].is_null() => remark(
             "cannot tell whether the trust bundle is the newest: the pinned cluster has not \
              answered at --endpoints",
         ),
-        Some(false) | None => {}
+        Some(Standing::Current) | None => {}
     }
     print(cli, &status)
 }
 
-/// Whether the cluster has a newer bundle than the guard. `None` if the guard has no bundle, or if no
-/// chain that verifies under its pin arrives in time.
-async fn is_outdated(cli: &Globals, status: &Value) -> Option<bool> {
-    let pin = status["pin"].as_str()?.parse().ok()?;
+fn warn(status: &mut Value, problem: &str, next_step: &str) {
+    if let Some(problems) = status["problems"].as_array_mut() {
+        problems.push(json!({ "blocks": false, "problem": problem, "next_step": next_step }));
+    }
+}
+
+/// How the guard's trust bundle relates to the cluster's newest.
+enum Standing {
+    Current,
+    Outdated,
+    OtherRoot,
+}
+
+/// Returns `None` if the guard has no bundle, or if no valid chain of its cluster arrives in time.
+async fn compare_with_cluster(cli: &Globals, status: &Value) -> Option<Standing> {
+    let pins = pins_in(status)?;
     let incarnation: Incarnation = serde_json::from_value(status["incarnation"].clone()).ok()?;
     let sequence = status["bundle"].as_u64()?;
     let client = cli.connect(cli.endpoints()).ok()?;
     client.look_up_endpoints().await.ok()?;
     let fetched = tokio::time::timeout(CLUSTER_WAIT, SuppliedChain::fetch(&client, 0)).await;
-    let trust = fetched.ok()?.ok()?.trust(&pin).ok()?;
-    let newest = trust.bundle()?.rank();
-    Some((newest.incarnation, newest.sequence) > (incarnation, sequence))
+    let chain = fetched.ok()?.ok()?;
+    let named = chain.own_pin().ok()?;
+    if named.cluster == pins.cluster() && pins.starting_at(&named.root).is_none() {
+        return Some(Standing::OtherRoot);
+    }
+    let newest = chain.newest_under(&pins).ok()?.rank();
+    let is_newer = (newest.incarnation, newest.sequence) > (incarnation, sequence);
+    Some(match is_newer || named != *pins.first() {
+        true => Standing::Outdated,
+        false => Standing::Current,
+    })
 }
 
-async fn read(mut connection: GuardConnection) -> CliResult<Value> {
+/// The pin in use and the pins that may follow it, from the result of `status()`.
+pub(super) fn pins_in(status: &Value) -> Option<Pins> {
+    let all = [&status["pin"]]
+        .into_iter()
+        .chain(items(&status["next_pins"]));
+    all.map(cell).collect::<Vec<_>>().join(",").parse().ok()
+}
+
+pub(super) async fn read(mut connection: GuardConnection) -> CliResult<Value> {
     connection.begin_as_owner().await?;
     let status = connection.json("SELECT epoch_guard.status()", &[]).await?;
     if status.is_null() {
@@ -73,7 +104,7 @@ async fn read(mut connection: GuardConnection) -> CliResult<Value> {
     Ok(status)
 }
 
-fn print(cli: &Globals, status: &Value) -> CliResult<ExitCode> {
+pub(super) fn print(cli: &Globals, status: &Value) -> CliResult<ExitCode> {
     cli.printer.result(status, || status_text(status))?;
     let blocked = items(&status["problems"]).any(|problem| problem["blocks"] == true);
     Ok(ExitCode::from(u8::from(blocked)))
@@ -84,15 +115,15 @@ fn status_text(status: &Value) -> String {
     let members = |name: &str| status[name].as_object().into_iter().flatten();
     let bundle = cell(&status["bundle"]);
     let expires = cell(&status["bundle_expires_at"]);
-    let mut rows = vec![
-        field("version"),
-        field("pin"),
+    let mut rows = vec![field("version"), field("pin")];
+    rows.extend(items(&status["next_pins"]).map(|pin| ("next pin", cell(pin))));
+    rows.extend([
         field("incarnation"),
         ("bundle", format!("{bundle}, until {expires}")),
         field("fences"),
         field("refusals"),
         field("overrides"),
-    ];
+    ]);
     let setting = |(name, value): (&String, &Value)| format!("{name}={}", cell(value));
     rows.extend(members("settings").map(|member| ("setting", setting(member))));
     rows.extend(items(&status["writers"]).map(|role| ("writer", cell(role))));

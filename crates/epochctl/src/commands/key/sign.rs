@@ -1,6 +1,6 @@
 //! `key sign`: signs the successor of a chain's newest bundle, offline.
 
-use epoch_core::{Bundle, BundleKey, KeyId};
+use epoch_core::{Bundle, BundleKey, KeyId, Pin, RootKey};
 use serde_json::json;
 
 use crate::args::{Globals, RootKeyArg, read_root_key};
@@ -15,6 +15,10 @@ pub(crate) struct KeySignArgs {
     chain: String,
     #[command(flatten)]
     root: RootKeyArg,
+    /// Make --root, from `key new-root`, the cluster's root key in place of the chain's. Give the
+    /// resources both pins first.
+    #[arg(long)]
+    replace_root: bool,
     /// A key to add, as `key list` shows it. May be repeated. The key begins to sign once the bundle
     /// has been published for its maximum age.
     #[arg(long, value_name = "NODE=X", value_parser = node_key)]
@@ -39,18 +43,18 @@ fn node_key(text: &str) -> Result<BundleKey, String> {
 impl KeySignArgs {
     pub(super) fn run(self, cli: &Globals) -> CliResult {
         let root = read_root_key(&self.root.root)?;
-        let trust = SuppliedChain::read(&self.chain)?.trust(&root.pin())?;
-        let Some(newest) = trust.bundle() else {
-            return Err(CliError::usage("the chain has no bundle", "fetch it again"));
-        };
+        let chain = SuppliedChain::read(&self.chain)?;
+        let newest = &chain.newest_under(&self.chains_pin(&chain, &root)?.into())?;
         let issued_at_s = newest
             .terms()
             .issued_at_s
             .max(epoch_clock::unix_ms() / 1_000);
         let keys = next_keys(newest, &self.add, &self.remove, issued_at_s)?;
-        let signed = root.sign_next(newest, issued_at_s, keys).map_err(|error| {
-            CliError::usage(format!("not signed: {error}"), "check chain and keys")
-        })?;
+        let signed = root
+            .sign_replacement(newest, issued_at_s, keys)
+            .map_err(|error| {
+                CliError::usage(format!("not signed: {error}"), "check chain and keys")
+            })?;
         let incarnation = signed.bundle().rank().incarnation;
         let text = signed.to_text();
         if incarnation > root.incarnation() {
@@ -60,6 +64,12 @@ impl KeySignArgs {
             ));
         }
         remark_on_changes(newest, signed.bundle());
+        if newest.terms().pin() != root.pin() && !chain.statements.is_empty() {
+            remark(
+                "  the old key's statements end with it: if one is still needed, make it again with \
+                 the new key (`epochctl statement make`)",
+            );
+        }
         let json = json!({
             "bundle": text,
             "incarnation": incarnation.to_string(),
@@ -67,6 +77,23 @@ impl KeySignArgs {
             "expires_s": signed.bundle().terms().expires_at_s,
         });
         cli.printer.result(&json, || text)
+    }
+
+    /// Returns the pin to verify the chain under. For a replacement, that is the chain's own word,
+    /// because the old key may be lost. A forged chain gains nothing: the cluster refuses a bundle
+    /// with a key that none of its nodes has.
+    fn chains_pin(&self, chain: &SuppliedChain, root: &RootKey) -> CliResult<Pin> {
+        let named = chain.own_pin()?;
+        if named.cluster != root.pin().cluster || named == root.pin() {
+            return Ok(root.pin());
+        }
+        if self.replace_root {
+            return Ok(named);
+        }
+        Err(CliError::invalid(format!(
+            "the chain has another root key, with the pin {named}"
+        ))
+        .with_next_step("give that key. To replace it by this one, add --replace-root"))
     }
 }
 
@@ -99,6 +126,12 @@ fn next_keys(
 /// Shows what the new bundle changes, because only the root key can undo a mistake.
 fn remark_on_changes(before: &Bundle, after: &Bundle) {
     remark(format!("bundle {}:", after.terms().sequence));
+    if after.terms().root != before.terms().root {
+        let pin = after.terms().pin();
+        remark(format!(
+            "  the root key is replaced: every resource needs the pin {pin}"
+        ));
+    }
     for BundleKey { node, key, since_s } in after.keys() {
         let kid = key.id();
         let since = times::rfc3339(since_s.saturating_mul(1_000));

@@ -3,22 +3,25 @@
 
 use std::collections::BTreeMap;
 
-use epoch_core::{Principal, Scope, SessionHash, SessionId};
+use epoch_core::{Principal, Scope, SessionHash, SessionId, VerifyingKey};
 
 use super::{CheckResult, Transition};
 use crate::commands::{
-    Acquire, AcquireMany, AddToken, ChangeNode, Close, Expire, GrantPermission, Open,
+    Acquire, AcquireMany, AddToken, ChangeNode, Close, Expire, GrantPermission, Open, PutBundle,
     PutIdentityRule, PutStatement, RaiseFormat, RemoveIdentityRule, RemoveToken, RetireKey, Revoke,
     RevokePermission, RotateKeys, SetLimits, Transfer, TransferLeader, WriteRecord,
 };
 use crate::{
-    Command, CommandError, Outcome, Permission, Prefix, SessionKey, State, Usage, Verb, Verbs,
+    Command, CommandError, Format, Outcome, Permission, Prefix, SessionKey, State, Usage, Verb,
+    Verbs,
 };
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PermissionModel {
     permissions: BTreeMap<(Principal, Prefix), Verbs>,
     sessions: BTreeMap<SessionKey, (SessionId, Option<Principal>)>,
+    root: Option<VerifyingKey>,
+    format: Format,
 }
 
 impl PermissionModel {
@@ -34,6 +37,8 @@ impl PermissionModel {
                 .map(|its| ((its.principal, its.prefix), its.verbs))
                 .collect(),
             sessions: sessions.collect(),
+            root: state.pin().map(|pin| pin.root),
+            format: state.format(),
         }
     }
 
@@ -98,6 +103,12 @@ impl PermissionModel {
             (Command::Expire(Expire { session, .. }), Outcome::Expired { .. }) => {
                 self.sessions.remove(session);
             }
+            (Command::PutBundle(PutBundle { bundle, .. }), Outcome::Done { changed: true }) => {
+                self.root = Some(bundle.bundle().terms().root.clone());
+            }
+            (Command::RaiseFormat(RaiseFormat { to, .. }), Outcome::Done { changed: true }) => {
+                self.format = *to;
+            }
             _ => {}
         }
     }
@@ -153,6 +164,13 @@ impl PermissionModel {
             }) => scopes.iter().all(|scope| self.may_acquire(session, scope)),
             Command::Revoke(Revoke { scope, by, .. }) => {
                 self.may(by.as_ref(), Verb::Revoke, scope.as_str())
+            }
+            Command::PutBundle(PutBundle { by, bundle }) => {
+                let root = &bundle.bundle().terms().root;
+                let replaces_root = self.root.as_ref().is_some_and(|old| old != root)
+                    && bundle.names_signer(root.id())
+                    && self.format >= Format::FIFTH;
+                !replaces_root || self.may(by.as_ref(), Verb::Operate, "")
             }
             // Operating needs a permission on the empty prefix, the only one that matches "".
             other => operator(other).is_none_or(|by| self.may(by.as_ref(), Verb::Operate, "")),

@@ -236,8 +236,7 @@ impl TrustModel {
                     ensure!(allowed, "{kid} was never offered");
                 }
             }
-            Some(before) => {
-                ensure!(*root == before.terms().root, "another root signed it");
+            Some(_) => {
                 // If the root-signed bundle leaves out a node's offered key, that node must offer a
                 // key again.
                 let passed = std::mem::take(&mut self.endorsed).into_iter();

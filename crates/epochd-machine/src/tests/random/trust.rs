@@ -7,7 +7,9 @@ use epoch_core::{Bundle, BundleKey, BundleTerms, NodeId, SignedBundle, Statement
 
 use super::{Random, operator};
 use crate::commands::{ChangeNode, OfferKey, PutBundle, PutStatement, RetireKey, RotateKeys};
-use crate::tests::keys::{ROOT, bundle_key, kid, number_of, offer, signed, statement, terms};
+use crate::tests::keys::{
+    ROOT, bundle_key, kid, number_of, offer, signed, statement, terms, verifying,
+};
 use crate::{Command, NodeChange, State};
 
 pub(super) fn trust_command(random: &mut Random, state: &State, wall_ms: u64) -> Command {
@@ -116,6 +118,7 @@ fn next(random: &mut Random, state: &State, newest: &Bundle, now_s: u64) -> Arc<
 }
 
 /// Makes a bundle that the root key signs. The bundle may drop one current key and add a new one.
+/// Some bundles name a new root key, and are signed by that one.
 fn by_root(random: &mut Random, newest: &Bundle, now_s: u64) -> Arc<SignedBundle> {
     let mut keys: Vec<BundleKey> = newest.keys().to_vec();
     if keys.len() > 2 && random.one_in(2) {
@@ -127,7 +130,13 @@ fn by_root(random: &mut Random, newest: &Bundle, now_s: u64) -> Arc<SignedBundle
         keys.push(new);
     }
     let next = newest.next(now_s, keys).ok();
-    signed(&next.unwrap_or_else(|| newest.clone()), &[ROOT])
+    let next = next.unwrap_or_else(|| newest.clone());
+    let mut terms = next.terms().clone();
+    if random.one_in(4) {
+        terms.root = verifying(ROOT + u8::from(terms.root == verifying(ROOT)));
+    }
+    let root = number_of(terms.root.id());
+    signed(&Bundle::new(terms, next.keys().to_vec()).unwrap(), &[root])
 }
 
 /// Makes an offer of a key. Usually another key of the same node endorses the offer.

@@ -6,7 +6,7 @@ use super::language::{ScriptLine, byte, number, text};
 use crate::commands::{ChangeNode, OfferKey, PutBundle, PutStatement, RetireKey, RotateKeys};
 use crate::tests::CheckResult;
 use crate::tests::keys::{
-    AGE_S, ROOT, bundle_key, kid, number_of, offer, signed, statement, terms,
+    AGE_S, ROOT, bundle_key, kid, number_of, offer, signed, statement, terms, verifying,
 };
 use crate::{Command, NodeChange, NodeNeeded, State};
 
@@ -139,6 +139,9 @@ fn bundle(line: &mut ScriptLine<'_>, state: &State, now_s: u64) -> CheckResult<B
             lifetime_s: life_s,
             ..terms
         };
+    }
+    if let Some(root) = line.optional("root").map(byte).transpose()? {
+        terms.root = verifying(root);
     }
     let since_s = if newest.is_some() {
         issued_at_s + AGE_S
