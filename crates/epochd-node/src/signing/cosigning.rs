@@ -89,8 +89,10 @@ impl VouchService for Cosigner {
         let wanted = request.get_ref();
         self.open(&request, &wanted.envelope)?;
         let node = &self.0;
-        check_clock(node, wanted.issued_at_s)?;
         let state = node.state.read();
+        if wanted.issued_at_s != issue_time_s(&state, node.now_ms()) {
+            check_clock(node, wanted.issued_at_s)?;
+        }
         let next = state
             .due_bundle(wanted.issued_at_s)
             .filter(|next| next.terms().sequence == wanted.sequence)
@@ -168,6 +170,14 @@ fn check_times(node: &Node, claims: &Claims) -> Result<(), Status> {
         ));
     }
     Ok(())
+}
+
+/// Returns the time of issue for the next bundle. A bundle may not be older than its predecessor,
+/// which lies in the future if it was signed while the clocks were ahead. The next bundle then gets
+/// that same time. Otherwise no key could be retired until real time has caught up.
+pub(super) fn issue_time_s(state: &State, now_ms: u64) -> u64 {
+    let newest = state.bundle().map(|it| it.bundle().terms().issued_at_s);
+    newest.unwrap_or(0).max(now_ms / 1_000)
 }
 
 fn check_clock(node: &Node, issued_at_s: u64) -> Result<(), Status> {

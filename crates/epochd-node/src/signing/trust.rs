@@ -17,7 +17,7 @@ use epochd_machine::{BUNDLES_MAX, Command, Leadership, Outcome};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
-use super::cosigning::{own_signature, propose_offer, verified};
+use super::cosigning::{issue_time_s, own_signature, propose_offer, verified};
 use super::keys::KeysError;
 use crate::node::Node;
 
@@ -161,9 +161,9 @@ async fn renew_bundle(node: &Arc<Node>, leadership: Leadership) -> Result<()> {
     let Some(now_ms) = node.known_ms() else {
         return Ok(());
     };
-    let issued_at_s = now_ms / 1_000;
     let (next, needed, nodes) = {
         let state = node.state.read();
+        let issued_at_s = issue_time_s(&state, now_ms);
         let Some((next, current)) = state.due_bundle(issued_at_s).zip(state.bundle()) else {
             return Ok(());
         };
