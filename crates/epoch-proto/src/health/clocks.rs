@@ -1,5 +1,7 @@
 //! The state of the clocks in words, and findings about them.
 
+use epoch_core::{MAX_FUTURE_MS_DEFAULT, MAX_FUTURE_S_MAX};
+
 use super::finding::finding;
 use super::nodes::{VoterCount, takes_acquires};
 use crate::duration;
@@ -104,11 +106,23 @@ pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
         _ => {}
     }
     if clock.ahead_ms > 0 && !clock.poisoned {
-        findings.push(finding(
-            "time_ahead",
-            time_ahead(clock),
-            "do not roll back any disk until real time has caught up",
-        ));
+        let action = while_ahead(clock.ahead_ms);
+        findings.push(finding("time_ahead", time_ahead(clock), action));
     }
     findings
+}
+
+/// What to do while the cluster grants although its time is ahead. The status does not know which
+/// statements the guards have, so the advice depends only on the distance.
+fn while_ahead(ahead_ms: u64) -> &'static str {
+    if ahead_ms > MAX_FUTURE_S_MAX * 1_000 {
+        "guards refuse every new epoch, and no statement reaches that far: restore a backup from \
+         before the clocks were wrong"
+    } else if ahead_ms > MAX_FUTURE_MS_DEFAULT {
+        "guards refuse the new epochs unless they have a statement: `epochctl statement make \
+         max-future --help`. Keep that and the clock statement valid, and roll back no disk, until \
+         real time has caught up"
+    } else {
+        "do not roll back any disk until real time has caught up"
+    }
 }
