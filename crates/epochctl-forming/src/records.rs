@@ -50,6 +50,9 @@ pub(crate) enum Fact<'a> {
     /// The worker's permission on this prefix was added. If the cluster lacks it, an operator has
     /// removed it.
     Permitted(&'a str, &'a str),
+    /// The worker's permission on this prefix has changed for the nth time since it was added. An odd
+    /// change took the permission back, and an even one added it again.
+    PermissionChanged(&'a str, &'a str, u32),
 }
 
 impl Fact<'_> {
