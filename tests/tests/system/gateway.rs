@@ -32,6 +32,7 @@ macro_rules! on_both_ledgers {
 }
 
 mod answer;
+mod bundles;
 mod checks;
 mod client;
 mod credentials;
@@ -49,6 +50,7 @@ mod monitoring;
 mod operation;
 mod outcomes;
 mod process;
+mod remedies;
 mod replays;
 mod resend;
 mod retention;

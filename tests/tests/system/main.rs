@@ -56,6 +56,7 @@ mod restore;
 mod retries;
 mod rolling;
 mod run;
+mod runbook;
 mod script;
 mod slow_network;
 mod storage;
