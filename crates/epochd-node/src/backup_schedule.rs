@@ -161,16 +161,13 @@ impl Schedule {
         let data_dir = self.data_dir.clone();
         let checking = self.on_disk(move |folder| {
             let bytes = snapshot.chunks()?.total_bytes();
-            let would_fill = || disk_space::would_fill_data_disk(&dir, &data_dir, bytes);
-            if would_fill() {
-                // This makes room if the operator has lowered `keep`.
-                folder.prune(keep, now_s)?;
-                ensure!(
-                    !would_fill(),
-                    "it would leave too little room on the data disk: free some space, lower \
-                     --backup-keep, or mount another disk at the backup folder"
-                );
-            }
+            // This makes room, even on a full disk, if the operator has lowered `keep`.
+            folder.prune(keep, now_s)?;
+            ensure!(
+                !disk_space::would_fill_data_disk(&dir, &data_dir, bytes),
+                "it would leave too little room on the data disk: free some space, lower \
+                 --backup-keep, or mount another disk at the backup folder"
+            );
             Ok(())
         });
         checking.await?
