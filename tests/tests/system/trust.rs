@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, TrustFollower, TrustSettings};
 use epoch_core::{KeyId, Trust, Verifier, VerifyError};
+use epoch_proto::health::AWAITS_SIGNING_KEY;
 use epoch_proto::v1;
 use epoch_tests::clock::unix_ms;
 use epoch_tests::cluster::{Cluster, array};
@@ -184,7 +185,7 @@ async fn not_ready(client: &JsonClient) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test system"]
-async fn nodes_are_ready_only_once_one_of_them_can_sign() -> Result<()> {
+async fn grants_resume_once_one_node_can_sign_and_only_that_node_is_ready() -> Result<()> {
     let mut cluster = Cluster::init()?;
     for id in cluster.ids() {
         let folder = cluster.folder(id);
@@ -205,7 +206,12 @@ async fn nodes_are_ready_only_once_one_of_them_can_sign() -> Result<()> {
         fs::remove_dir_all(&keys)?;
     }
     fs::rename(cluster.folder(1).join("aside"), keys)?;
-    cluster.start_all().await?;
+    cluster.start_node(1)?;
+    cluster.ready(1).await?;
+    // The others forward acquires, but stay unready, so that nothing stops the only signer.
+    for id in [2, 3] {
+        eventually!(cluster.client(id)?.cluster().await?["not_ready"] == AWAITS_SIGNING_KEY);
+    }
     for client in cluster.clients() {
         JsonGrant::acquire(&client, client.url()).await?;
     }
