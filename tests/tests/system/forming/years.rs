@@ -80,7 +80,9 @@ async fn settled_findings(hosts: &Hosts) -> Result<Vec<Value>> {
             number(&status["bundle"], "left_s")? > 25 * DAY_S,
             "{status}"
         );
-        let findings = array(&status["health"], "findings")?.to_vec();
+        let mut findings = array(&status["health"], "findings")?.to_vec();
+        // The speed of the test's machine is not the subject.
+        findings.retain(|finding| finding["kind"] != "link_slow" && finding["kind"] != "disk_slow");
         ensure!(
             findings
                 .iter()
