@@ -182,7 +182,7 @@ async fn a_removed_node_is_named(cluster: &Cluster, old: u64) -> Result<()> {
     let removed = format!("node {old} was removed");
     let status = status_with(cluster, old, &removed).await?;
     ensure!(!status.stdout.contains("start node"), "{status:?}");
-    let member = cluster.leader_among(&cluster.all_but(old)).await?;
+    let member = *cluster.all_but(old).first().context("no member")?;
     let member = cluster.client(member)?.url().trim_start_matches("http://");
     let endpoint = cluster.client(old)?.url();
     let commands = [
