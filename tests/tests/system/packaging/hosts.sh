@@ -154,7 +154,7 @@ grep 'WARNING.*root-key.json' play.log
 mv workstation/root/epochd-keys/root-key.json workstation/media/offline/
 play | tail -n 5
 same "$(unchanged_hosts)" 3
-same "$(grep -c 'WARNING.*root-key.json' play.log)" 0
+same "$(grep -c 'WARNING.*root-key.json' play.log || true)" 0
 all_keys_stay
 same "$(grep -rlFf workstation/root/epochd-keys/ticket play.log node-a/{etc,root,var})" node-a/etc/epochd/ticket
 
