@@ -67,7 +67,7 @@ isolated() {
     (
         echo $BASHPID >"$cgroup/$1/cgroup.procs"
         export checkout binaries old_binaries
-        exec timeout --foreground --signal=KILL 20m \
+        exec timeout --foreground --signal=KILL 45m \
             unshare --mount --net --pid --cgroup --ipc --uts --mount-proc --kill-child \
             bash "$checkout/tests/tests/system/packaging/$1.sh" </dev/null
     )

@@ -14,7 +14,7 @@ use epoch_core::{
 };
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use uuid::Uuid;
 
@@ -30,13 +30,16 @@ pub use self::store::TrustFileError;
 /// The pauses after failed fetches double from here to [`PAUSE_MAX`]. Jitter at most doubles them.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The value that is assumed for the bundle's `max_age` while there is no bundle.
-const AGE_DEFAULT: Duration = Duration::from_secs(60);
+/// The longest pause between two successful fetches, and so about how long a retired key is still
+/// trusted. A fetch usually reads one bundle.
+const INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// How long a change of pins waits for a fetch under the old pins.
+const LAST_FETCH_WITHIN: Duration = Duration::from_secs(2);
 
 /// Verifies certificates under a pinned root key, and fetches trust bundles in the background.
 /// Cheap to clone: clones share the trust, and dropping the last one stops the fetches.
 ///
-/// The follower fetches at its start, then at least every half of the bundle's `max_age`, and when
+/// The follower fetches at its start, then at least every 5 s, and when
 /// a certificate has an unknown key. While no node answers, it uses its last bundle until that
 /// expires; then it refuses everything. It skips a node that offers older bundles than it has seen.
 #[derive(Debug, Clone)]
@@ -136,12 +139,16 @@ impl TrustFollower {
         self.verifier().verify(token, now_ms)
     }
 
-    /// Continues under other pins of the same cluster, and fetches the chain at once. If the pin in
-    /// use is not among them, certificates verify again after that fetch.
+    /// Continues under other pins of the same cluster. If the pin in use is not among them,
+    /// certificates verify again after the next fetch, which begins at once.
     ///
     /// # Errors
     /// The pins are another cluster's.
-    pub fn repin(&self, pins: Pins) -> Result<(), TrustError> {
+    pub async fn repin(&self, pins: Pins) -> Result<(), TrustError> {
+        // Fetch first. If that leads on to one of the new pins, the change drops no bundle.
+        let number = self.shared.refetch.request_now();
+        let mut fetched = self.fetched.clone();
+        drop(timeout(LAST_FETCH_WITHIN, fetched.wait_for(|last| *last >= number)).await);
         self.verifier().repin(pins)?;
         self.shared.refetch.request_now();
         Ok(())
@@ -177,15 +184,17 @@ impl SharedFollower {
         }
     }
 
-    /// Returns the time until the next fetch: between a quarter and a half of the bundle's
-    /// `max_age`. It is random, so that resources do not all fetch at once.
+    /// Returns the time until the next fetch. It is random, so that resources do not all fetch at
+    /// once, and at most half of the bundle's `max_age`.
     fn interval(&self) -> Duration {
         let trust = self.verifier.trust();
         let bundle = trust.as_ref().and_then(Trust::bundle);
         let age = bundle.map(|bundle| Duration::from_secs(bundle.terms().max_age_s));
-        let quarter = age.unwrap_or(AGE_DEFAULT) / 4;
-        let spread = ConstantBuilder::default().with_delay(quarter).with_jitter();
-        spread.build().next().unwrap_or(quarter)
+        let shortest = age.map_or(INTERVAL_MAX, |age| INTERVAL_MAX.min(age / 2)) / 2;
+        let spread = ConstantBuilder::default()
+            .with_delay(shortest)
+            .with_jitter();
+        spread.build().next().unwrap_or(shortest)
     }
 
     /// Tries the nodes in turn until one has a valid chain, starting at a different node each time.

@@ -25,8 +25,8 @@ pub enum TrustError {
     },
     /// The bundle names another root key.
     #[error(
-        "the bundle names the root key {found}, expected {expected}; check the pin. If the root \
-         key was replaced, give both pins, the older one first"
+        "the bundle names the root key {found}, expected {expected}; check the pin, and ask the \
+         cluster's operator which root key is the current one"
     )]
     OtherRoot {
         /// The root key that the bundle names.

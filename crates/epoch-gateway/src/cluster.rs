@@ -22,7 +22,7 @@ pub(crate) trait Cluster: Send + Sync {
     fn missing_trust(&self) -> Option<VerifyError>;
 
     /// Continues under other pins of the same cluster.
-    fn repin(&self, pins: Pins) -> Result<()>;
+    fn repin(&self, pins: Pins) -> BoxFuture<'_, Result<()>>;
 
     /// Whether the scope is still held under this epoch. The read is linearizable.
     fn is_held<'a>(&'a self, scope: &'a Scope, epoch: Epoch) -> BoxFuture<'a, Result<bool>>;
@@ -74,9 +74,11 @@ impl Cluster for RemoteCluster {
         error.filter(VerifyError::needs_newer_keys)
     }
 
-    fn repin(&self, pins: Pins) -> Result<()> {
-        let repinned = self.trust.repin(pins);
-        repinned.map_err(|_other| anyhow!("changing pin to another cluster's takes a restart"))
+    fn repin(&self, pins: Pins) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            let repinned = self.trust.repin(pins).await;
+            repinned.map_err(|_other| anyhow!("changing pin to another cluster's takes a restart"))
+        })
     }
 
     fn is_held<'a>(&'a self, scope: &'a Scope, epoch: Epoch) -> BoxFuture<'a, Result<bool>> {

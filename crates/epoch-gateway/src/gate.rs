@@ -100,8 +100,8 @@ impl Gate {
     }
 
     /// Continues under other pins of the same cluster.
-    pub(crate) fn repin(&self, pins: epoch_core::Pins) -> anyhow::Result<()> {
-        self.cluster.repin(pins)
+    pub(crate) async fn repin(&self, pins: epoch_core::Pins) -> anyhow::Result<()> {
+        self.cluster.repin(pins).await
     }
 
     /// Runs `send` at most once, and only after the ledger has committed the call. If this future

@@ -302,6 +302,19 @@ impl Settings {
         Ok(settings)
     }
 
+    /// Like [`load`](Self::load), for a reload. Fails if `--pin` hides another pin in the file,
+    /// because the owner would believe that the gateway has dropped an old root key.
+    pub(crate) fn load_again(&self) -> Result<Self> {
+        let file = self.config.as_deref().map(Self::read).transpose()?;
+        let pins = |settings: &Self| settings.pin.as_deref().map(str::parse::<Pins>);
+        let both = pins(self).zip(file.as_ref().and_then(pins));
+        ensure!(
+            both.is_none_or(|(flag, file)| flag == file),
+            "--pin overrides the settings file's pin: restart without that flag"
+        );
+        self.load()
+    }
+
     pub(crate) fn pins(&self) -> Result<Pins> {
         let pin = self
             .pin

@@ -21,6 +21,9 @@ use crate::sync::lock;
 use crate::trust::ClientTrust;
 use crate::{attempt, steps};
 
+/// The mark of the trusted chain, and the reason if a newer chain was refused.
+type FollowedChain = (Option<u64>, Option<String>);
+
 /// The attributes of `epochd._settings.Settings` that are needed here.
 #[derive(FromPyObject)]
 struct ConnectArguments {
@@ -201,7 +204,7 @@ impl NativeClient {
     /// Adopts the client's cached chain, and refreshes that in the background. Returns `None` if
     /// the chain is stale, and the caller should wait for `await_chain`. Otherwise returns the mark
     /// of the trusted chain, and the reason if a new chain was refused.
-    fn follow_chain(&self) -> Result<Option<(Option<u64>, Option<String>)>, ErrorDetail> {
+    fn follow_chain(&self) -> Result<Option<FollowedChain>, ErrorDetail> {
         let shared = self.0.get()?;
         let _in_runtime = shared.runtime.enter();
         Ok(shared.client.trust_chain().now_or_never().map(|chain| {

@@ -167,8 +167,9 @@ def test_writers_follow_a_new_root_key_and_never_return_to_the_old_one(
     with Site(tmp_path) as site:
         site.start_cluster(1)
         (tmp_path / "chain").write_text(output("key", "bundle"))
-        pins = output("key", "new-root", "chain", "--out=new.json")
-        old, new = pins.split(",")
+        old = output("key", "pin")
+        pins = output("key", "new-root", "chain", f"--pin={old}", "--out=new.json")
+        new = pins.split(",")[1]
         output("guard", "install", f"--database={empty_url}", f"--pin={old}")
         output("backup", "save", "backup")
         db = site.enter_context(psycopg.connect(empty_url))
@@ -177,7 +178,8 @@ def test_writers_follow_a_new_root_key_and_never_return_to_the_old_one(
         client = site.enter_context(epochd.connect(pin=pins))
         assert write(client) == old
 
-        output("key", "submit", output("key", "sign", "chain", "--root=new.json", "--replace-root"))
+        signed = output("key", "sign", "chain", "--root=new.json", f"--replaces={old}")
+        output("key", "submit", signed)
         until(lambda: write(client) == old and "may still trust a retired key" in caplog.text)
         output("guard", "install", f"--database={empty_url}", f"--pin={pins}")
         with epochd.connect(pin=pins) as other:

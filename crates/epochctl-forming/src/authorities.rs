@@ -111,7 +111,7 @@ impl StoredCa<'_> {
         Authority::new(self.pem().to_owned(), key).ok()
     }
 
-    fn next_key(&self) -> Option<&str> {
+    pub(crate) fn next_key(&self) -> Option<&str> {
         Some(self.keys.as_ref()?.split_once(NEXT_KEY)?.1)
     }
 
@@ -167,10 +167,13 @@ impl Run<'_> {
             unanswered.store(false, Ordering::Relaxed);
             return Ok(true);
         };
-        if unanswered.swap(false, Ordering::Relaxed) {
+        // An earlier run's change may have issued keys that were stolen since. So for the peer CA,
+        // the request stays open, and this run makes another change after that one. A change of the
+        // server CA waits for the operator.
+        if ca.kind == CaKind::Server && unanswered.swap(false, Ordering::Relaxed) {
             (self.report)(Event::Warning(format!(
-                "a new {word} CA was made earlier, so this run continues with that one. If {key} has \
-                 leaked since then, give --new-ca again once the change is complete"
+                "a new {word} CA was made earlier, so this run continues with that one. If {key} or a \
+                 node's key has leaked since then, give --new-ca again once the change is complete"
             )));
         }
         if ca.next().is_some() {

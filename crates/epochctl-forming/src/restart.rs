@@ -143,8 +143,14 @@ impl Restarter {
         &self,
         rollout: &Rollout,
     ) -> std::result::Result<v1::StatusResponse, String> {
-        let mut why = "no ready pod is the leader".to_owned();
-        for pod in rollout.pods.iter().filter(|pod| pod.is_ready()) {
+        let mut why = "no running pod is the leader".to_owned();
+        // Ask the ready pods first. But a leader is unready while it waits for its signing key.
+        let ready = rollout.pods.iter().filter(|pod| pod.is_ready());
+        let unready = rollout
+            .pods
+            .iter()
+            .filter(|pod| matches!(pod.state, PodState::Unready));
+        for pod in ready.chain(unready) {
             match self.status_of(pod).await {
                 Ok(status) if status.leader == Some(status.node) => return Ok(status),
                 Ok(_of_follower) => {}

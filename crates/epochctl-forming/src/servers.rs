@@ -67,6 +67,12 @@ impl Run<'_> {
             if !is_due || ca.issuer_of(&current).is_none() {
                 return Ok(false);
             }
+            // Without the CA's key, only its successor can issue. Do not stand in that one's way.
+            let is_replaced =
+                ca.next_key().is_some() || self.goal.new_cas.contains(&CaKind::Server);
+            if next.is_none() && is_replaced && ca.current().is_err() {
+                return Ok(false);
+            }
             // Keep the current certificate's names, because clients may still use them.
             names.extend(current.names.iter().cloned());
         }

@@ -108,6 +108,8 @@ impl Run<'_> {
     pub(crate) async fn admit_workers(&self, client: &Client) -> Result {
         for worker in &self.goal.workers {
             self.permit(client, worker).await?;
+        }
+        for worker in &self.goal.workers {
             self.take_back_wider(client, worker).await?;
             self.give_token(client, worker).await?;
         }
@@ -125,11 +127,7 @@ impl Run<'_> {
         if held.iter().any(|permission| allows(permission, "operate")) {
             return Err(Refusal::WorkerOperates(name.to_owned()).into());
         }
-        // Keep the existing verbs, because a new permission replaces the one with the same prefix.
-        let same = held.iter().find(|permission| permission.prefix == *prefix);
-        let mut verbs = same.map(other_verbs).unwrap_or_default();
-        verbs.extend(VERBS.map(str::to_owned));
-        set_verbs(client, name, prefix, verbs).await?;
+        give_prefix(client, worker, &held).await?;
         self.store.remember(next).await?;
         self.changed(format!(
             "let {name} acquire the scopes that begin with {prefix:?}"
@@ -147,6 +145,14 @@ impl Run<'_> {
                 || !self.store.knows(Fact::Permitted(name, prefix)).await?
             {
                 continue;
+            }
+            // Keep the listed scopes that only this permission covers. After a restore, the cluster
+            // may lack a narrower permission that the store has recorded as given.
+            let covered = self.goal.workers.iter().filter(|listed| {
+                listed.principal == worker.principal && listed.prefix.starts_with(prefix)
+            });
+            for listed in covered {
+                give_prefix(client, listed, &held).await?;
             }
             // Record the change first. If the run is killed in between, or a restore brings the
             // permission back, the next run still finds the permission in the cluster.
@@ -309,6 +315,17 @@ async fn set_verbs(client: &Client, name: &str, prefix: &str, verbs: Vec<String>
         client.grant_permission(request).await?;
     }
     Ok(())
+}
+
+/// Lets the worker acquire and read under its prefix. `held` are its permissions so far.
+async fn give_prefix(client: &Client, worker: &Worker, held: &[v1::Permission]) -> Result {
+    // Keep the existing verbs, because a new permission replaces the one with the same prefix.
+    let same = held
+        .iter()
+        .find(|permission| permission.prefix == worker.prefix);
+    let mut verbs = same.map(other_verbs).unwrap_or_default();
+    verbs.extend(VERBS.map(str::to_owned));
+    set_verbs(client, worker.principal.as_str(), &worker.prefix, verbs).await
 }
 
 /// Returns a principal's tokens and permissions. Both are empty if the cluster does not know the

@@ -10,7 +10,7 @@ mod rule;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use epoch_core::{Pins, Trust};
+use epoch_core::{Pin, Pins, Trust};
 
 pub use self::error::InstallError;
 use self::rule::branch_name;
@@ -18,7 +18,7 @@ pub use self::rule::{BranchRule, RuleError};
 use crate::remark::Remark;
 use crate::repository::Git;
 use crate::script;
-use crate::settings::{GUARD_REF, HookSettings, PINS_SETTING};
+use crate::settings::{GUARD_REF, HookSettings, PINS_SETTING, listed_pins};
 
 /// The setting that lists the refs that git passes to the hook. If the hook is missing, git refuses
 /// those refs.
@@ -102,7 +102,7 @@ impl Installation {
         script::replace(&hook_path(git), &text)?;
         git.text(&["config", "receive.advertisePushOptions", "true"], "")
             .await?;
-        let pins = self.trust.pins().to_string();
+        let pins = with_former_pins(git, &self.installed, self.trust.pins()).to_string();
         if pins != git.value(PINS_SETTING).unwrap_or(&settings.pin) {
             git.text(&["config", PINS_SETTING, &pins], "").await?;
         }
@@ -214,6 +214,20 @@ fn check_guardable(git: &Git) -> Result<(), InstallError> {
     Ok(())
 }
 
+/// Puts the pins that the guard has dropped before `pins`, so that it can refuse to add them again.
+fn with_former_pins(git: &Git, installed: &HookSettings, pins: &Pins) -> Pins {
+    let known = listed_pins(git).or_else(|| installed.pin.parse().ok());
+    let known = known.iter().flat_map(Pins::iter);
+    let mut all = known
+        .filter(|pin| pins.starting_at(&pin.root).is_none())
+        .chain(pins.iter())
+        .cloned();
+    let first = Pins::from(all.next().unwrap_or_else(|| pins.first().clone()));
+    // Start a new list if the former pins are another cluster's, or too many.
+    all.try_fold(first, Pins::followed_by)
+        .unwrap_or_else(|_unfit| pins.clone())
+}
+
 /// Returns the installed trust state under the changed pins. It is empty if the pin in use changes.
 fn starting_trust(
     git: &Git,
@@ -231,9 +245,18 @@ fn starting_trust(
         (Some(given), Err(_damaged)) if changes.replace_pin => Ok(Trust::with_pins(given.clone())),
         (Some(given), trust) => {
             let trust = trust?;
-            let pins = trust.pins().updated_by(given);
             let installed = installed.pin.clone();
-            Ok(trust.repinned(pins.ok_or(InstallError::OtherPin { installed })?))
+            let pins = trust.pins().updated_by(given);
+            let pins = pins.ok_or(InstallError::OtherPin { installed })?;
+            let is_added = |pin: &&Pin| trust.pins().starting_at(&pin.root).is_none();
+            let is_known = |pin: &Pin| {
+                listed_pins(git).is_some_and(|all| all.starting_at(&pin.root).is_some())
+            };
+            let adds_former = pins.iter().filter(is_added).any(is_known);
+            match adds_former {
+                true => Err(InstallError::FormerPin),
+                false => Ok(trust.repinned(pins)),
+            }
         }
     }
 }

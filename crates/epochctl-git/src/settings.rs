@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use epoch_core::{Pin, Scope, Trust, Verifier};
+use epoch_core::{Pin, Pins, Scope, Trust, Verifier};
 use serde::{Deserialize, Serialize};
 
 use crate::error::RepositoryError;
@@ -12,8 +12,8 @@ use crate::fence::{commit_message, parse_message};
 use crate::repository::Git;
 
 pub(crate) const GUARD_REF: &str = "refs/x-epoch/guard";
-/// The repository's setting that lists the pins, while the root key is being replaced. The list is
-/// not in [`GUARD_REF`], because older pushers refuse settings that they do not know.
+/// The repository's setting that lists the dropped pins, the pin in use, and the next ones. The list
+/// is not in [`GUARD_REF`], because older pushers refuse settings that they do not know.
 pub(crate) const PINS_SETTING: &str = "epoch.pins";
 
 /// Which branches the hook protects, and whose certificates it accepts.
@@ -31,6 +31,10 @@ pub struct HookSettings {
     pub signatures: u8,
     /// The stored form of [`Trust`].
     pub(crate) trust: String,
+}
+
+pub(crate) fn listed_pins(git: &Git) -> Option<Pins> {
+    git.value(PINS_SETTING)?.parse().ok()
 }
 
 impl HookSettings {
@@ -69,13 +73,8 @@ impl HookSettings {
     /// in use.
     pub(crate) fn trust_with_next_pins(&self, git: &Git) -> Result<Trust, RepositoryError> {
         let trust = self.trust()?;
-        let listed = git.value(PINS_SETTING).and_then(|text| text.parse().ok());
-        Ok(
-            match listed.and_then(|listed| trust.pins().updated_by(&listed)) {
-                Some(pins) if pins.first() == trust.pin() => trust.repinned(pins),
-                Some(_) | None => trust,
-            },
-        )
+        let next = listed_pins(git).and_then(|listed| trust.pins().updated_by(&listed));
+        Ok(next.into_iter().fold(trust, Trust::repinned))
     }
 
     /// Stores `trust`, and the pin that it uses.

@@ -87,7 +87,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         .context("the backup is of a cluster that never served: make a new one with epochd init")?
         .bundle()
         .terms();
-    let root = args.root.key_for(before)?;
+    let root = args.root.key_for(&state, before)?;
     let operator = args.operator.plan(&state, &args.out)?;
     let wall_ms = clock::wall_ms();
     let now_ms = now_ms(&state, wall_ms, args.min_epoch)?;

@@ -240,7 +240,7 @@ groups:
           severity: warning
         annotations:
           summary: "The {{ $labels.listener }} certificate of node {{ $labels.node }} expires in {{ $value | humanizeDuration }}."
-          description: "Replace its files. The node reads them without a restart."
+          description: "Run epochctl cluster form. If the certificate is from your own CA, replace its files."
 
       - alert: EpochdTlsCertificateExpired
         expr: epochd_tls_certificate_left_seconds == 0
@@ -248,7 +248,7 @@ groups:
           severity: critical
         annotations:
           summary: "The {{ $labels.listener }} certificate of node {{ $labels.node }} has expired."
-          description: "New connections fail. Replace its files; the node reads them without a restart."
+          description: "Connections fail. Run epochctl cluster form. If the certificate is from your own CA, replace its files."
 
       - alert: EpochdLogLinesDropped
         expr: rate(epochd_log_lines_dropped_total[5m]) > 0

@@ -80,8 +80,8 @@
       ansible.builtin.set_fact:
         restarts: "{{ node.stdout == 'unfinished' or (node.stdout == 'set-up' and upgrade is changed) }}"
 
-    # No answer counts as no. Only a cluster that says it has fewer than three voters does not wait, because
-    # it never tolerates a restart.
+    # No answer counts as no. Only a cluster of fewer than three hosts does not wait, if it answers that it
+    # has too few voters, because it never tolerates a restart.
     - name: Wait until the cluster tolerates this node's restart
       when: restarts | bool
       delegate_to: localhost
@@ -99,9 +99,9 @@
           {% endfor %}
       register: answer
       changed_when: false
-      failed_when: answer.rc != 0 and 'fewer than three voters' not in answer.stdout ~ answer.stderr
+      failed_when: answer.rc != 0 and not (groups.epochd | length < 3 and 'fewer than three voters' in answer.stdout ~ answer.stderr)
       # Exit code 6 is a no that can pass.
-      until: answer.rc != 6 or 'fewer than three voters' in answer.stdout ~ answer.stderr
+      until: answer.rc != 6 or (groups.epochd | length < 3 and 'fewer than three voters' in answer.stdout ~ answer.stderr)
       retries: "{{ polls }}"
       delay: 5
 

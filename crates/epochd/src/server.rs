@@ -146,22 +146,27 @@ impl Server {
             Http2Limits::CLIENT,
             move |client, request| operators.clone().respond_to(client, request),
         );
-        server.spawn(epochd_node::access::issuer_keys::run(Arc::clone(
-            &server.node,
-        )));
-        server.spawn(epochd_node::monitoring::disk_space::watch_data(
-            Arc::clone(&server.node),
-            settings.data_dir.clone(),
-        ));
-        if let Some(backups) = settings.backups.clone() {
-            server.spawn(epochd_node::backup_schedule::run(
-                Arc::clone(&server.node),
-                backups,
-                settings.data_dir.clone(),
-            ));
-        }
+        server.spawn_upkeep(settings);
         server.tasks.close();
         Ok(server)
+    }
+
+    /// Starts fetching issuers' keys, watching the disk, and taking backups.
+    fn spawn_upkeep(&self, settings: &Settings) {
+        let node = || Arc::clone(&self.node);
+        let data_dir = || settings.data_dir.clone();
+        self.spawn(epochd_node::access::issuer_keys::run(node()));
+        self.spawn(epochd_node::monitoring::disk_space::watch_data(
+            node(),
+            data_dir(),
+        ));
+        if let Some(backups) = settings.backups.clone() {
+            self.spawn(epochd_node::backup_schedule::run(
+                node(),
+                backups,
+                data_dir(),
+            ));
+        }
     }
 
     /// Where clients are served.

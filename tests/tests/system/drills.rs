@@ -63,7 +63,9 @@ async fn passes(drill: &str) -> Result<()> {
         // Only some drills write to a resource, or have attempts.
         let is_optional = match check["name"].as_str() {
             _ if drill == "stuck-attempt" => false,
-            Some("P5 no late write") => !drill.starts_with("late-writer") && drill != "root-key-replaced",
+            Some("P5 no late write") => {
+                !drill.starts_with("late-writer") && drill != "root-key-replaced"
+            }
             name => name == Some("P7 the newest attempt wins"),
         };
         ensure!(

@@ -145,7 +145,7 @@ async fn an_unknown_key_triggers_a_fetch_after_which_the_old_key_no_longer_verif
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_chain_is_fetched_within_half_its_max_age_until_the_last_handle_is_dropped() {
+async fn the_chain_is_fetched_every_few_seconds_until_the_last_handle_is_dropped() {
     let [old, new] = rotated();
     let (node, original) = following(&[&old]).await;
     let follower = original.clone();
@@ -155,7 +155,7 @@ async fn the_chain_is_fetched_within_half_its_max_age_until_the_last_handle_is_d
     assert_eq!(sequence(&follower), 2);
     for pair in node.timed::<BundleRequest>().windows(2) {
         let age = pair[1].0 - pair[0].0;
-        assert!(age >= MAX_AGE / 4 && age <= MAX_AGE / 2 + SECOND, "{age:?}");
+        assert!(age >= SECOND * 2 && age <= SECOND * 6, "{age:?}");
     }
     drop(follower);
     sleep(MAX_AGE * 5).await;
@@ -168,8 +168,9 @@ async fn a_flood_of_unknown_keys_causes_one_fetch_for_each_cool_down() {
     let tokens: Vec<_> = (10..=u8::MAX)
         .map(|key_number| certificate(1, key_number, 0))
         .collect();
-    for (pause, count) in [(Duration::ZERO, 2), (SECOND, 2), (REFETCH_AFTER_DEFAULT, 3)] {
+    for (pause, count) in [(Duration::ZERO, 1), (SECOND, 0), (REFETCH_AFTER_DEFAULT, 1)] {
         sleep(pause).await;
+        let before = fetches(&node);
         let mut flood = JoinSet::new();
         for token in tokens.clone() {
             let follower = follower.clone();
@@ -178,7 +179,7 @@ async fn a_flood_of_unknown_keys_causes_one_fetch_for_each_cool_down() {
         for rejected in flood.join_all().await {
             assert!(matches!(rejected, Some(VerifyError::UnknownKey { .. })));
         }
-        assert_eq!(fetches(&node), count);
+        assert_eq!(fetches(&node) - before, count);
     }
 }
 

@@ -48,10 +48,10 @@ impl RefetchLimiter {
         }
     }
 
-    /// Requests a fetch, even during the cool-down.
-    pub(super) fn request_now(&self) {
+    /// Requests a fetch, even during the cool-down. Returns its number.
+    pub(super) fn request_now(&self) -> u64 {
         lock(&self.state).last = None;
-        self.request();
+        self.request()
     }
 
     /// Waits until there is a request for a fetch that has not begun yet.

@@ -171,11 +171,11 @@ impl Server {
             let old = self.site.load_full();
             let before = std::mem::replace(&mut files, Site::files(&old.settings));
             let settings = match is_hangup {
-                true => flags.load(),
+                true => flags.load_again(),
                 false if files == before => continue,
                 false => Ok(old.settings.clone()),
             };
-            match settings.and_then(|settings| self.reload(&old, settings)) {
+            match self.reload(&old, settings).await {
                 Ok(site) => {
                     self.site.store(Arc::new(site));
                     tracing::info!("the settings are reloaded");
@@ -186,10 +186,10 @@ impl Server {
     }
 
     /// Builds the next site. The pins change last, so that settings with a mistake change nothing.
-    fn reload(&self, old: &Site, settings: Settings) -> Result<Site> {
-        let site = old.reloaded(settings)?;
+    async fn reload(&self, old: &Site, settings: Result<Settings>) -> Result<Site> {
+        let site = old.reloaded(settings?)?;
         if site.settings.pin != old.settings.pin {
-            self.gate.repin(site.settings.pins()?)?;
+            self.gate.repin(site.settings.pins()?).await?;
         }
         Ok(site)
     }

@@ -46,8 +46,8 @@ impl Issuer {
 }
 
 impl Cluster for Issuer {
-    fn repin(&self, _pins: epoch_core::Pins) -> Result<()> {
-        anyhow::bail!("the simulation has one root key")
+    fn repin(&self, _pins: epoch_core::Pins) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { anyhow::bail!("the simulation has one root key") })
     }
 
     fn verify<'a>(

@@ -105,7 +105,7 @@ BEGIN
             format('this database may lack fences (a restore, copy, crash, failover, new guard or newly '
                 || 'protected rows), so the grant of epoch %s must prove that it is still held',
                 claims.epoch),
-            format('present once the certificate from `epochctl certify SCOPE --epoch %s --audience %s` '
+            format('present once the certificate from `epochctl certify SCOPE --session ID --epoch %s --audience %s` '
                 || '(beside the grant''s own audience), or retry with one issued after %s, which '
                 || '`epochctl run` puts into EPOCH_CERT_FILE; if the cluster gives none, stop '
                 || 'and save your work', claims.epoch, epoch_guard.challenge_for(cutoff),

@@ -15,6 +15,21 @@
 -- The root keys that may follow `config.root`, in order. Every change also raises `config.generation`.
 CREATE TABLE epoch_guard.next_root (place integer PRIMARY KEY, root bytea NOT NULL);
 
+-- The root keys that were dropped. Only `replace` brings one back, so that pins in the wrong order cannot
+-- make a stolen key the next one.
+CREATE TABLE epoch_guard.former_root (root bytea PRIMARY KEY);
+
+-- Stores the root keys that follow `roots[1]`, and records those of `before` that are gone.
+CREATE FUNCTION epoch_guard.store_roots(before bytea[], roots bytea[]) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO epoch_guard.former_root SELECT unnest(before) ON CONFLICT DO NOTHING;
+    DELETE FROM epoch_guard.former_root WHERE root = ANY (roots);
+    DELETE FROM epoch_guard.next_root WHERE place IS NOT NULL;
+    INSERT INTO epoch_guard.next_root
+    SELECT place, root FROM unnest(roots[2:]) WITH ORDINALITY listed (root, place);
+END $$;
+
 -- Returns the root keys that may follow the one in use, oldest first.
 CREATE FUNCTION epoch_guard.next_roots() RETURNS bytea[] LANGUAGE sql STABLE AS $$
     SELECT ARRAY(SELECT root FROM epoch_guard.next_root ORDER BY place)
@@ -74,6 +89,11 @@ BEGIN
             SELECT root
             FROM unnest(given[array_position(given, shared):]) WITH ORDINALITY listed (root, place)
             WHERE root <> ALL (stored) ORDER BY place);
+        IF EXISTS (SELECT FROM epoch_guard.former_root WHERE root = ANY (roots)) THEN
+            PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'other_pin',
+                'a pin that the guard has dropped is listed after a newer one',
+                'list the pins oldest first, or give only the newest');
+        END IF;
     ELSE
         PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'other_pin',
             format('the guard has another pin, of the cluster %s', config.cluster),
@@ -87,9 +107,7 @@ BEGIN
         UPDATE epoch_guard.config SET generation = generation + 1, cluster = new_cluster,
             root = roots[1], bundle = NULL, statement = NULL, keys = '{}' WHERE single;
     END IF;
-    DELETE FROM epoch_guard.next_root WHERE place IS NOT NULL;
-    INSERT INTO epoch_guard.next_root
-    SELECT place, root FROM unnest(roots[2:]) WITH ORDINALITY listed (root, place);
+    PERFORM epoch_guard.store_roots(stored, roots);
 END $$;
 
 -- Imports a chain {"bundles": [...], "statements": [...]}, listed oldest first, and adopts its newest
@@ -104,6 +122,7 @@ DECLARE
     parts epoch_guard.part[];
     offered jsonb;
     named_root bytea;
+    roots bytea[];
 BEGIN
     IF jsonb_typeof(chain -> 'bundles') IS DISTINCT FROM 'array'
         OR jsonb_typeof(chain -> 'statements') <> 'array' THEN
@@ -152,8 +171,10 @@ BEGIN
         -- A concurrent import has changed `config`, so start again.
         RETURN epoch_guard.import_bundles(chain);
     END IF;
-    DELETE FROM epoch_guard.next_root
-    WHERE place <= (SELECT place FROM epoch_guard.next_root WHERE root = new.root);
+    IF new.root <> old.root THEN
+        roots := old.root || epoch_guard.next_roots();
+        PERFORM epoch_guard.store_roots(roots, roots[array_position(roots, new.root):]);
+    END IF;
     PERFORM epoch_guard.store_comb(epoch_guard.as_32_bytes(value -> 'x')) FROM jsonb_each(new.keys);
     DELETE FROM epoch_guard.comb_entry WHERE public_key <> ALL (epoch_guard.negated_base()
         || ARRAY(SELECT epoch_guard.as_32_bytes(value -> 'x') FROM jsonb_each(new.keys)));

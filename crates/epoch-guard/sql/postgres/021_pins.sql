@@ -3,6 +3,7 @@ BEGIN;
 INSERT INTO epoch_guard.migration VALUES (21, false);
 
 CREATE TABLE epoch_guard.next_root (place integer PRIMARY KEY, root bytea NOT NULL);
+CREATE TABLE epoch_guard.former_root (root bytea PRIMARY KEY);
 
 -- Generated from ../postgres-source, which has the comments. Edit only above or below.
 SET LOCAL check_function_bodies = off;
@@ -20,6 +21,7 @@ DECLARE
     parts epoch_guard.part[];
     offered jsonb;
     named_root bytea;
+    roots bytea[];
 BEGIN
     IF jsonb_typeof(chain -> 'bundles') IS DISTINCT FROM 'array'
         OR jsonb_typeof(chain -> 'statements') <> 'array' THEN
@@ -66,8 +68,10 @@ BEGIN
     IF NOT FOUND THEN
         RETURN epoch_guard.import_bundles(chain);
     END IF;
-    DELETE FROM epoch_guard.next_root
-    WHERE place <= (SELECT place FROM epoch_guard.next_root WHERE root = new.root);
+    IF new.root <> old.root THEN
+        roots := old.root || epoch_guard.next_roots();
+        PERFORM epoch_guard.store_roots(roots, roots[array_position(roots, new.root):]);
+    END IF;
     PERFORM epoch_guard.store_comb(epoch_guard.as_32_bytes(value -> 'x')) FROM jsonb_each(new.keys);
     DELETE FROM epoch_guard.comb_entry WHERE public_key <> ALL (epoch_guard.negated_base()
         || ARRAY(SELECT epoch_guard.as_32_bytes(value -> 'x') FROM jsonb_each(new.keys)));
@@ -110,6 +114,11 @@ BEGIN
             SELECT root
             FROM unnest(given[array_position(given, shared):]) WITH ORDINALITY listed (root, place)
             WHERE root <> ALL (stored) ORDER BY place);
+        IF EXISTS (SELECT FROM epoch_guard.former_root WHERE root = ANY (roots)) THEN
+            PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'other_pin',
+                'a pin that the guard has dropped is listed after a newer one',
+                'list the pins oldest first, or give only the newest');
+        END IF;
     ELSE
         PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'other_pin',
             format('the guard has another pin, of the cluster %s', config.cluster),
@@ -123,9 +132,7 @@ BEGIN
         UPDATE epoch_guard.config SET generation = generation + 1, cluster = new_cluster,
             root = roots[1], bundle = NULL, statement = NULL, keys = '{}' WHERE single;
     END IF;
-    DELETE FROM epoch_guard.next_root WHERE place IS NOT NULL;
-    INSERT INTO epoch_guard.next_root
-    SELECT place, root FROM unnest(roots[2:]) WITH ORDINALITY listed (root, place);
+    PERFORM epoch_guard.store_roots(stored, roots);
 END $function$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.read_bundle(payload text, config epoch_guard.config)
@@ -211,6 +218,29 @@ BEGIN
     PERFORM epoch_guard.note_tables();
 END $procedure$;
 
+CREATE OR REPLACE FUNCTION epoch_guard.require_standing(standing text, claims epoch_guard.claims, cutoff bigint, facts jsonb)
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    IF standing = 'ended' THEN
+        PERFORM epoch_guard.refuse('EPOCH_SUPERSEDED', 'reseeded',
+            format('the grant of epoch %s had ended when the guard was reseeded', claims.epoch),
+            'stop and save your work; do not retry', facts);
+    ELSIF standing = 'unproven' THEN
+        PERFORM epoch_guard.refuse('NOT_READY', 'reseed',
+            format('this database may lack fences (a restore, copy, crash, failover, new guard or newly '
+                || 'protected rows), so the grant of epoch %s must prove that it is still held',
+                claims.epoch),
+            format('present once the certificate from `epochctl certify SCOPE --session ID --epoch %s --audience %s` '
+                || '(beside the grant''s own audience), or retry with one issued after %s, which '
+                || '`epochctl run` puts into EPOCH_CERT_FILE; if the cluster gives none, stop '
+                || 'and save your work', claims.epoch, epoch_guard.challenge_for(cutoff),
+                to_timestamp(epoch_guard.scope_cutoff(claims.scope, epoch_guard.pinned_config()) / 1000 + 1)),
+            facts || jsonb_build_object('challenge', epoch_guard.challenge_for(cutoff)));
+    END IF;
+END $function$;
+
 CREATE OR REPLACE FUNCTION epoch_guard.status()
  RETURNS jsonb
  LANGUAGE sql
@@ -240,6 +270,18 @@ AS $function$
         'problems', ARRAY(SELECT p FROM epoch_guard.problems() p ORDER BY blocks DESC, problem)
     ) FROM epoch_guard.config
 $function$;
+
+CREATE OR REPLACE FUNCTION epoch_guard.store_roots(before bytea[], roots bytea[])
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    INSERT INTO epoch_guard.former_root SELECT unnest(before) ON CONFLICT DO NOTHING;
+    DELETE FROM epoch_guard.former_root WHERE root = ANY (roots);
+    DELETE FROM epoch_guard.next_root WHERE place IS NOT NULL;
+    INSERT INTO epoch_guard.next_root
+    SELECT place, root FROM unnest(roots[2:]) WITH ORDINALITY listed (root, place);
+END $function$;
 
 SET LOCAL check_function_bodies = DEFAULT;
 -- End of the generated part.

@@ -25,6 +25,14 @@ const PAUSE_DELIVERED: Duration = Duration::from_secs(300);
 const LIMIT_LOCK_WAIT: &str = "SELECT set_config('lock_timeout', '50ms', true)";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a suspend only delays the repetition of an unchanged chain"
+)]
+fn now() -> Instant {
+    Instant::now()
+}
+
 /// Keeps one database's guard up to date with the cluster's trust bundles. Share one courier among
 /// all writers to that database.
 #[derive(Debug, Default)]
@@ -59,9 +67,9 @@ impl BundleCourier {
     #[must_use]
     pub fn is_due(&self, bundles: &[SignedBundle], statements: &[String]) -> bool {
         bundles.last().is_some_and(|newest| {
-            self.last().as_ref().is_none_or(|last| {
-                !last.is_of(newest, statements) || last.repeat_at <= Instant::now()
-            })
+            self.last()
+                .as_ref()
+                .is_none_or(|last| !last.is_of(newest, statements) || last.repeat_at <= now())
         })
     }
 
@@ -132,7 +140,7 @@ impl BundleCourier {
         *last = Some(LastDelivery {
             rank: newest.bundle().rank(),
             statements: statements.to_vec(),
-            repeat_at: Instant::now() + pause,
+            repeat_at: now() + pause,
             was_refused: same.is_some_and(|last| last.was_refused),
         });
     }

@@ -181,7 +181,7 @@ async fn restore(
     run.log
         .fault("the cluster is lost; a backup of the first key's time is restored");
     own.kill_all()?;
-    own.replace_by(own.restored_with(backup, 0, &["--replace-root"])?)?;
+    own.replace_by(own.restored_with(backup, 0, &["--replace-root=newer"])?)?;
     run.log.record(Event::Restored(saved));
     own.recover("the restored cluster serves").await?;
     run.move_to(own.endpoints()?).await?;

@@ -23,6 +23,8 @@ pub enum InstallError {
     NotInstalled,
     #[error("the guard has another pin, {installed}")]
     OtherPin { installed: String },
+    #[error("a pin that the guard has dropped is listed after a newer one")]
+    FormerPin,
     #[error("no rule is for {branch:?}")]
     NoSuchRule { branch: String },
     #[error("no branch can be named {branch:?}")]

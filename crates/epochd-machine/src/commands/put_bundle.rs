@@ -31,8 +31,11 @@ impl CommandKind for PutBundle {
         let by_root = self.bundle.names_signer(terms.root.id());
         let old_root = cx.state.pin().map(|pin| pin.root);
         let may_replace = by_root && cx.state.format() >= Format::FIFTH;
-        if may_replace && old_root.as_ref().is_some_and(|old| *old != terms.root) {
-            return self.replace_root(cx);
+        if let Some(old) = old_root
+            .as_ref()
+            .filter(|old| may_replace && **old != terms.root)
+        {
+            return self.replace_root(cx, old);
         }
         let result = self.put(cx.state, old_root.as_ref().unwrap_or(&terms.root), by_root);
         cx.check_clock();
@@ -45,7 +48,7 @@ impl CommandKind for PutBundle {
 }
 
 impl PutBundle {
-    fn replace_root(&self, cx: &mut Applying<'_>) -> CommandResult {
+    fn replace_root(&self, cx: &mut Applying<'_>, old: &VerifyingKey) -> CommandResult {
         let BundleTerms { sequence, root, .. } = self.bundle.bundle().terms();
         let target = format!(
             "bundle {sequence}, signed by the new root key {}",
@@ -54,6 +57,8 @@ impl PutBundle {
         cx.operate(&self.by, AuditAction::BundlePut, &target, |cx| {
             let outcome = self.put(cx.state, root, true)?;
             cx.state.drop_statements();
+            // Remember the old key, so that no later backup is restored under it by mistake.
+            cx.state.retire(old.id(), cx.state.now_ms);
             cx.check_clock();
             Ok(outcome)
         })

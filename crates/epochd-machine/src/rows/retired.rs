@@ -1,4 +1,5 @@
 //! Retired signing keys. A retired key can never be offered again, and its node erases it.
+//! A root key that was replaced is recorded here too.
 
 use epoch_core::{BUNDLE_KEYS_MAX, KeyId};
 

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::CertificateError::{NotValidYet, NotValidYetContext};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_util::sync::CancellationToken;
 
@@ -39,8 +40,13 @@ pub(super) fn watch<T: Send + Sync + 'static>(
         // Verify at once too, because the files may have been reloaded during the handshake, and
         // because a resumed TLS session skips the verification.
         let error = loop {
-            if let Err(error) = verify(&tls.current(), end_entity, intermediates) {
-                break error;
+            match verify(&tls.current(), end_entity, intermediates) {
+                // The handshake accepted the dates, so this node's clock was set back. Keep the
+                // connection, over which the node learns that its clock is wrong.
+                Ok(())
+                | Err(rustls::Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. })) =>
+                    {}
+                Err(error) => break error,
             }
             let left_s = expires_s.checked_sub(UnixTime::now().as_secs());
             let left = left_s.map(|left_s| Duration::from_secs(left_s.saturating_add(1)));

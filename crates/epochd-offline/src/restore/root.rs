@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use epoch_core::{BundleTerms, Pin, ROOT_KEY_BYTES_MAX, RootKey};
 use epochd_enrolment::secrets::random;
+use epochd_machine::State;
 use epochd_net::tls::write_private;
 use epochd_store::{RealFs, read_bounded};
 
@@ -17,56 +18,72 @@ pub(super) struct RootArgs {
     /// delete older copies.
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
-    /// Restore under another root key than the backup's: the one that has replaced it since, or a
-    /// new one, which is made if the file of --root-key does not exist. Resources need its pin.
-    #[arg(long)]
-    replace_root: bool,
+    /// Restore under another root key than the backup's: `newer` if --root-key has replaced that key
+    /// since, or `create` to make a key in --root-key. Resources need that key's pin.
+    #[arg(long, value_name = "WITH")]
+    replace_root: Option<Replacement>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Replacement {
+    Newer,
+    Create,
 }
 
 impl RootArgs {
-    /// Returns the key that signs for the restored cluster. `backup` are the terms of the backup's
-    /// newest bundle. This writes nothing.
-    pub(super) fn key_for(&self, backup: &BundleTerms) -> Result<RootKey> {
-        let cluster = backup.cluster;
+    /// Returns the key that signs for the restored cluster. `terms` are those of the backup's newest
+    /// bundle. This writes nothing.
+    pub(super) fn key_for(&self, backup: &State, terms: &BundleTerms) -> Result<RootKey> {
+        let cluster = terms.cluster;
         let name = epoch_core::path_unless_secret(&self.root_key);
-        if self.is_missing() {
+        if self.replace_root == Some(Replacement::Create) {
             ensure!(
-                self.replace_root,
-                "{name} cannot be read: there is no such file. If the root key is lost, add \
-                 --replace-root, which makes a new one"
+                !self.root_key.exists() && !self.root_key.is_symlink(),
+                "{name} exists, and is never overwritten: name another file for the new key"
             );
-            return Ok(RootKey::from_seed(cluster, backup.incarnation, &random()?)?);
+            return Ok(RootKey::from_seed(cluster, terms.incarnation, &random()?)?);
         }
+        let root = self.read()?;
+        ensure!(
+            root.pin().cluster == cluster,
+            "{name} is not the root key of the backup's cluster {cluster}"
+        );
+        if root.pin() == terms.pin() {
+            return Ok(root);
+        }
+        // A restore forgets the retired keys, but an older key does not know its incarnation.
+        ensure!(
+            !backup.is_retired(root.pin().root.id()) && root.incarnation() >= terms.incarnation,
+            "{name} is an older root key than the backup's: give the key with the pin {}, or a \
+             later one. If those are lost, see --replace-root",
+            terms.pin()
+        );
+        ensure!(
+            self.replace_root.is_some(),
+            "{name} is not the root key that the cluster had at the time of the backup. If it has \
+             replaced that key since, add `--replace-root newer`"
+        );
+        Ok(root)
+    }
+
+    fn read(&self) -> Result<RootKey> {
+        let name = epoch_core::path_unless_secret(&self.root_key);
         ensure!(
             self.root_key.is_file() || !self.root_key.exists(),
             "nothing was restored: {name} is no regular file, so it cannot record the new \
              incarnation. Put the root key into a file, and keep that file afterwards"
         );
         let content = read_bounded(&RealFs, &self.root_key, ROOT_KEY_BYTES_MAX);
-        let root = RootKey::from_json(&content.with_context(|| format!("{name} cannot be read"))?)?;
-        ensure!(
-            root.pin().cluster == cluster,
-            "{name} is not the root key of the backup's cluster {cluster}"
-        );
-        ensure!(
-            self.replace_root || root.pin() == backup.pin(),
-            "{name} is not the root key that the cluster had at the time of the backup. If it has \
-             replaced that key since, add --replace-root. If it is an older key, give the current \
-             one, whose pin is {}",
-            backup.pin()
-        );
-        Ok(root)
-    }
-
-    /// Whether nothing has the file's name, not even a dangling link.
-    fn is_missing(&self) -> bool {
-        matches!(self.root_key.try_exists(), Ok(false)) && !self.root_key.is_symlink()
+        let content = content.with_context(|| {
+            format!("{name} cannot be read (if the key is lost, add `--replace-root create`)")
+        })?;
+        Ok(RootKey::from_json(&content)?)
     }
 
     /// Writes the key with its new incarnation.
     pub(super) fn store(&self, root: &RootKey) -> Result<()> {
         let text = root.to_json()?;
-        if self.is_missing() {
+        if self.replace_root == Some(Replacement::Create) {
             return write_private(&self.root_key, &text).context("nothing was restored");
         }
         rewrite(&self.root_key, text.as_bytes()).with_context(|| {

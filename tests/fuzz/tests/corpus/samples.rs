@@ -93,12 +93,6 @@ pub(crate) fn all() -> Vec<Sample> {
             r#"{"deliver":{"challenge":"c","delivery":{"peer_cas":"pem"}}}"#,
         ),
         sample("enrolment", "refused-three-nodes", "a:1,b:1,c:1"),
-        sample(
-            "pins",
-            "valid-two",
-            format!("{}, {}\r\n", root_pin(1), root_pin(2)),
-        ),
-        sample("pins", "refused-twice", format!("{0},{0}", root_pin(1))),
         sample("cluster_name", "valid-header", name.to_string()),
         sample("cluster_name", "refused-half", cluster.to_string()),
         sample(
@@ -145,6 +139,7 @@ pub(crate) fn all() -> Vec<Sample> {
         ),
         sample("gateway", "valid-answer", "http1 201\nlocation:/a\n\nbody"),
     ]);
+    all.extend(pins());
     all.extend(batches());
     all.extend(history::all());
     all.extend(requests::all());
@@ -479,9 +474,13 @@ fn fences() -> [Sample; 7] {
     ]
 }
 
-fn root_pin(number: u8) -> epoch_core::Pin {
-    epoch_core::Pin {
+fn pins() -> [Sample; 2] {
+    let [old, new] = [1, 2].map(|number| epoch_core::Pin {
         root: epoch_core::VerifyingKey::new([number; 32]),
         ..pin()
-    }
+    });
+    [
+        sample("pins", "valid-two", format!("{old}, {new}\r\n")),
+        sample("pins", "refused-twice", format!("{old},{old}")),
+    ]
 }

@@ -219,7 +219,7 @@ mod slow {
             hosts.restart(host).await?;
             until_healthy(&hosts).await?;
         }
-        form_under_load(&hosts, "--new-ca peer,server").await?;
+        form_under_load(&hosts, "--new-ca peer,server --name new.example").await?;
         hosts.give_clients_the_ca()?;
         assert_eq!(
             form_under_load(&hosts, "--clients-have-ca").await?["pin"],

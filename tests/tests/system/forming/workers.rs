@@ -34,7 +34,11 @@ async fn a_narrowed_worker_loses_the_other_scopes_until_it_is_widened_again() ->
     }
     assert_eq!(hosts.formed("--worker wide=jobs/").await?["changed"], false);
 
-    // A restore can bring the wide permission back. The verbs that an operator gave must stay.
+    // A restore can bring the wide permission back, without the narrow one. The verbs that an
+    // operator gave must stay.
+    hosts
+        .operate("permission revoke wide --prefix jobs/")
+        .await?;
     hosts
         .operate("permission grant wide --all --verbs acquire,read,revoke")
         .await?;
@@ -45,6 +49,7 @@ async fn a_narrowed_worker_loses_the_other_scopes_until_it_is_widened_again() ->
     repeat.exits(0, &["took back", "may also acquire", "mail/"])?;
     ensure!(!acquires(&hosts, TOKEN, "payroll").await?);
     ensure!(acquires(&hosts, TOKEN, "mail/a").await?);
+    ensure!(acquires(&hosts, TOKEN, "jobs/a").await?);
     let own = format!("whoami --ca keys/client-ca.pem --token-file {TOKEN}");
     ensure!(hosts.ctl(&own).await?.stdout.contains("revoke"));
     Ok(())

@@ -5,6 +5,7 @@
 # rehearsal.rs replaces each PAGE line with the page's next `sh` block.
 
 make_key() {
+    OLD_PIN=${ALL_PINS##*,}
     rm -f new-root-key.json
 # PAGE: epochctl key bundle > chain.json
 }
@@ -140,12 +141,20 @@ old_key_is_shut_out() {
     refused 'CERTIFICATE_INVALID' push_as_thief thief
     refused 'Unable to find a signing key' write_jwt thief thief.jwt
     stop_rival
-    refused 'another root key' epochctl key sign <(epochctl key bundle) --root old-root-key.json
     epochctl key bundle >current.json
-    epochctl key sign current.json --root old-root-key.json --replace-root >takeover.jwt
+    refused 'names the root key' epochctl key sign current.json --root old-root-key.json
+    refused 'names the root key' epochctl key sign thief-chain.json --root new-root-key.json --replaces "$PIN"
+    epochctl key sign current.json --root old-root-key.json --replaces "$PIN" >takeover.jwt
     refused 'no token' env -u EPOCHCTL_TOKEN_FILE epochctl key submit @takeover.jwt
     refused PERMISSION_DENIED epochctl key submit @takeover.jwt --token-file worker.token
     [[ $(epochctl key pin) == "$PIN" ]]
+    # Neither pins in the wrong order nor a restore bring the old key back.
+    local wrong_order
+    wrong_order=$PIN,$(epochctl key pin --root old-root-key.json)
+    refused 'has dropped' epochctl guard install --database $DATABASE --pin "$wrong_order"
+    refused 'has dropped' epochctl guard git $REPOSITORY --pin "$wrong_order"
+    epochctl backup save - >later.backup
+    refused 'older root key' epochd restore later.backup --root-key old-root-key.json --replace-root newer --out refused
 }
 
 late_write_is_refused() {
@@ -174,7 +183,7 @@ restore() {
     export_history
     kill "${NODE_PIDS[@]}"
     wait "${NODE_PIDS[@]}"
-    make_folders
+    "${@:-make_folders}"
     rm -r cluster
     mv restored cluster
     start_nodes
@@ -182,7 +191,7 @@ restore() {
 
 # Restores the backup from before the replacement. No resource gets another pin.
 older_backup_restores() {
-    refused 'add --replace-root' epochd restore last.backup --root-key new-root-key.json --out refused
+    refused 'replace-root newer' epochd restore last.backup --root-key new-root-key.json --out refused
     restore
     epochctl guard install --database $DATABASE
     await work "restored-${#ARCHIVES[@]}" restored.jwt
@@ -259,6 +268,7 @@ steal taken
 import_thiefs_chain
 write_postgres taken thief.jwt
 push_as_thief taken
+epochctl guard status --database $DATABASE | grep 'someone else has the root key'
 stop_rival
 make_key
 change_key
@@ -270,8 +280,8 @@ end_case
 
 begin_case 'the key is lost together with the cluster'
 rm new-root-key.json
-refused 'add --replace-root' epochd restore last.backup --root-key new-root-key.json --out refused
-restore
+refused 'replace-root create' make_folders
+restore epochd restore last.backup --root-key new-root-key.json --replace-root create --out restored
 drop_old_pin
 work report holder.jwt
 late_write_is_refused INCARNATION_VOID

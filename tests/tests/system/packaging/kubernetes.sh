@@ -96,6 +96,7 @@ namespace_comes_back() {
     kubectl delete namespace epochd
     follow Install
     if [[ ${1:-} == ca ]]; then follow 'If the namespace is lost'; else secret ca client-ca.pem >client-ca.pem; fi
+    follow 'If the namespace is lost' 2
     restore
     refused NotFound kubectl get -n epochd secret/epochd-root-key
     from_outside --ca client-ca.pem --token-file old.token run jobs/old --holder worker --ttl 10s -- true

@@ -1,7 +1,7 @@
 //! Trust bundles and statements: the SQL adopts exactly what epoch-core adopts.
 
 use anyhow::Result;
-use epoch_core::{Pins, Reason, SignedBundle, Trust};
+use epoch_core::{Pin, Pins, Reason, SignedBundle, Trust};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
@@ -163,17 +163,24 @@ async fn lists_of_pins_move_as_they_do_in_epoch_core() -> Result<()> {
     let root_of = |seed: u8| key(seed).verifying_key().to_base64url();
     let roots = [ROOT, 101, 102, 103];
     let mut changes_of_root = 0;
-    for step in 0..120 {
+    let mut known = Vec::new();
+    for step in 0..200 {
+        known.extend(trust.pins().iter().cloned());
+        let is_former =
+            |pin: &Pin| known.contains(pin) && trust.pins().starting_at(&pin.root).is_none();
         if random.random_bool(0.4) {
             let count = random.random_range(1..=3);
             let spell = |seed: &u8| format!("epochd-root:{CLUSTER}:{}", root_of(*seed));
             let text: Vec<_> = roots.sample(&mut random, count).map(spell).collect();
             let text = text.join(", ");
             let given: Pins = text.parse()?;
-            let replace = random.random_bool(0.2);
+            let replace = random.random_bool(0.4);
             let expected = match replace {
                 true => Some(given),
-                false => trust.pins().updated_by(&given),
+                false => trust
+                    .pins()
+                    .updated_by(&given)
+                    .filter(|pins| !pins.iter().any(is_former)),
             };
             let pinned = owner
                 .execute("SELECT epoch_guard.pin($1, $2)", &[&text, &replace])

@@ -1,9 +1,10 @@
 //! `guard status`.
 
+use std::cmp::Ordering;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use epoch_core::{Incarnation, Pins};
+use epoch_core::{BundleRank, Incarnation, Pins};
 use serde_json::{Value, json};
 
 use super::database::GuardConnection;
@@ -40,6 +41,12 @@ pub(super) async fn check(cli: &Globals, connection: GuardConnection) -> CliResu
             "get the new pin from the cluster's operator, and run `epochctl guard install --pin \
              NEW_PIN --replace-pin`",
         ),
+        Some(Standing::Ahead) => warn(
+            &mut status,
+            "the guard has a newer trust bundle than the cluster, so it may refuse its certificates",
+            "check that --endpoints are current nodes, and not from before a restore. If they are, \
+             someone else has the root key: replace it",
+        ),
         None if !status["bundle"].is_null() => remark(
             "cannot tell whether the trust bundle is the newest: the pinned cluster has not \
              answered at --endpoints",
@@ -59,6 +66,7 @@ fn warn(status: &mut Value, problem: &str, next_step: &str) {
 enum Standing {
     Current,
     Outdated,
+    Ahead,
     OtherRoot,
 }
 
@@ -76,11 +84,19 @@ async fn compare_with_cluster(cli: &Globals, status: &Value) -> Option<Standing>
         return Some(Standing::OtherRoot);
     }
     let newest = chain.newest_under(&pins).ok()?.rank();
-    let is_newer = (newest.incarnation, newest.sequence) > (incarnation, sequence);
-    Some(match is_newer || named != *pins.first() {
-        true => Standing::Outdated,
-        false => Standing::Current,
-    })
+    if named != *pins.first() {
+        return Some(Standing::Outdated);
+    }
+    Some(
+        match newest.cmp(&BundleRank {
+            incarnation,
+            sequence,
+        }) {
+            Ordering::Greater => Standing::Outdated,
+            Ordering::Equal => Standing::Current,
+            Ordering::Less => Standing::Ahead,
+        },
+    )
 }
 
 /// The pin in use and the pins that may follow it, from the result of `status()`.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use epoch_core::{Pins, RootKey};
+use epoch_core::{Pin, Pins, RootKey};
 use epochd_enrolment::secrets::random;
 use serde_json::json;
 
@@ -15,6 +15,9 @@ use crate::files;
 pub(crate) struct NewRootArgs {
     /// The chain, as `key bundle` printed it: a file, or `-` for stdin.
     chain: String,
+    /// The pin of the key that is to be replaced, as the resources have it.
+    #[arg(long)]
+    pin: Pin,
     /// The new key's file, which must not exist. Keep it off the nodes.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
@@ -23,7 +26,7 @@ pub(crate) struct NewRootArgs {
 impl NewRootArgs {
     pub(super) fn run(self, cli: &Globals) -> CliResult {
         let chain = SuppliedChain::read(&self.chain)?;
-        let old = Pins::from(chain.own_pin()?);
+        let old = Pins::from(self.pin);
         let incarnation = chain.newest_under(&old)?.terms().incarnation;
         let secret = random().map_err(not_made)?;
         let root = RootKey::from_seed(old.cluster(), incarnation, &secret).map_err(not_made)?;

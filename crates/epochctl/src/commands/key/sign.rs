@@ -1,6 +1,6 @@
 //! `key sign`: signs the successor of a chain's newest bundle, offline.
 
-use epoch_core::{Bundle, BundleKey, KeyId, Pin, RootKey};
+use epoch_core::{Bundle, BundleKey, KeyId, Pin};
 use serde_json::json;
 
 use crate::args::{Globals, RootKeyArg, read_root_key};
@@ -15,10 +15,10 @@ pub(crate) struct KeySignArgs {
     chain: String,
     #[command(flatten)]
     root: RootKeyArg,
-    /// Make --root, from `key new-root`, the cluster's root key in place of the chain's. Give the
-    /// resources both pins first.
-    #[arg(long)]
-    replace_root: bool,
+    /// Make --root, from `key new-root`, the cluster's root key in place of the key with this pin.
+    /// Give the resources both pins first.
+    #[arg(long, value_name = "OLD_PIN")]
+    replaces: Option<Pin>,
     /// A key to add, as `key list` shows it. May be repeated. The key begins to sign once the bundle
     /// has been published for its maximum age.
     #[arg(long, value_name = "NODE=X", value_parser = node_key)]
@@ -44,7 +44,10 @@ impl KeySignArgs {
     pub(super) fn run(self, cli: &Globals) -> CliResult {
         let root = read_root_key(&self.root.root)?;
         let chain = SuppliedChain::read(&self.chain)?;
-        let newest = &chain.newest_under(&self.chains_pin(&chain, &root)?.into())?;
+        // Never verify the chain under its own word. Guards accept whatever the root key signs, even
+        // if the cluster refuses it.
+        let pin = self.replaces.unwrap_or_else(|| root.pin());
+        let newest = &chain.newest_under(&pin.into())?;
         let issued_at_s = newest
             .terms()
             .issued_at_s
@@ -78,23 +81,6 @@ impl KeySignArgs {
         });
         cli.printer.result(&json, || text)
     }
-
-    /// Returns the pin to verify the chain under. For a replacement, that is the chain's own word,
-    /// because the old key may be lost. A forged chain gains nothing: the cluster refuses a bundle
-    /// with a key that none of its nodes has.
-    fn chains_pin(&self, chain: &SuppliedChain, root: &RootKey) -> CliResult<Pin> {
-        let named = chain.own_pin()?;
-        if named.cluster != root.pin().cluster || named == root.pin() {
-            return Ok(root.pin());
-        }
-        if self.replace_root {
-            return Ok(named);
-        }
-        Err(CliError::invalid(format!(
-            "the chain has another root key, with the pin {named}"
-        ))
-        .with_next_step("give that key. To replace it by this one, add --replace-root"))
-    }
 }
 
 fn next_keys(
@@ -126,7 +112,8 @@ fn next_keys(
 /// Shows what the new bundle changes, because only the root key can undo a mistake.
 fn remark_on_changes(before: &Bundle, after: &Bundle) {
     remark(format!("bundle {}:", after.terms().sequence));
-    if after.terms().root != before.terms().root {
+    let is_replacement = after.terms().root != before.terms().root;
+    if is_replacement {
         let pin = after.terms().pin();
         remark(format!(
             "  the root key is replaced: every resource needs the pin {pin}"
@@ -139,6 +126,9 @@ fn remark_on_changes(before: &Bundle, after: &Bundle) {
             remark(format!(
                 "  node {node} gets the key {kid}, which signs from {since}"
             ));
+        } else if is_replacement {
+            // The thief of the old key can forge the chain, so let the operator check its keys.
+            remark(format!("  node {node} keeps the key {kid}"));
         }
     }
     for (node, kid) in before.keys().iter().map(|key| (key.node, key.key.id())) {

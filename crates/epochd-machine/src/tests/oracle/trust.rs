@@ -236,7 +236,10 @@ impl TrustModel {
                     ensure!(allowed, "{kid} was never offered");
                 }
             }
-            Some(_) => {
+            Some(before) => {
+                if *root != before.terms().root {
+                    self.gone.insert(before.terms().root.id());
+                }
                 // If the root-signed bundle leaves out a node's offered key, that node must offer a
                 // key again.
                 let passed = std::mem::take(&mut self.endorsed).into_iter();
