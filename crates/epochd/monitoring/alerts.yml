@@ -94,7 +94,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.node }} is behind, is a learner, or fails acquires."
+          summary: "Node {{ $labels.node }} is behind, is a learner, cannot sign yet, or fails acquires."
           description: "Get its /readyz: the answer names the cause."
           runbook: runbook.md#look-first
 

@@ -83,8 +83,6 @@ pages! {
     the_drills_page_runs_as_printed: "operate/drills.md" in Checkout;
     #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_runbook_runs_as_printed: "operate/runbook.md" in Rehearsal;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
-    the_root_key_page_shuts_the_old_key_out: "operate/root-key.md" in RootKey;
 }
 
 #[tokio::test]
@@ -217,6 +215,8 @@ mod slow {
     pages! {
         #[ignore = "needs tools (shell): run scripts/test slow"]
         the_addresses_page_runs_as_printed: "operate/addresses.md" in Empty;
+        #[ignore = "needs tools (shell, python, postgres): run scripts/test slow"]
+        the_root_key_page_shuts_the_old_key_out: "operate/root-key.md" in RootKey;
     }
 }
 

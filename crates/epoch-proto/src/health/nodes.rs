@@ -3,8 +3,6 @@
 use super::finding::finding;
 use crate::v1::{Finding, Node, StatusResponse};
 
-const RESTORE: &str = "restore a backup: `epochd restore --help`";
-
 /// Returns a node's state. A node of the first release does not report states in its status. But it
 /// does report the formats of each peer that it reaches, so a peer with formats counts as up.
 #[must_use]
@@ -80,7 +78,8 @@ fn no_majority(status: &StatusResponse) -> Finding {
         return finding(
             "no_majority",
             "too many voters have lost their disks, so no majority is left",
-            format!("unless their data folders can be mounted again, {RESTORE}"),
+            "unless their data folders can be mounted again, restore a backup: `epochd restore \
+             --help`",
         );
     }
     let down = voters(status).filter(|node| state(node) == "unheard");
@@ -91,8 +90,7 @@ fn no_majority(status: &StatusResponse) -> Finding {
         "no_majority",
         "a majority of the voters is down or out of reach",
         format!(
-            "start {}, or check the network; if they run, ask them whether this node was removed; \
-             if their disks are lost, {RESTORE}",
+            "start {}, or check the network; if they run, ask them whether this node was removed",
             down.join(" and ")
         ),
     )

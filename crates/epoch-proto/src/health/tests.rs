@@ -69,8 +69,7 @@ fn without_a_majority_the_nodes_are_blamed_once_and_the_clocks_not_at_all() {
     let health = assess(&status);
     assert_eq!((&*health.verdict, health.findings.len()), (UNAVAILABLE, 1));
     let action = "start node 2 (host-2:7610) and node 3 (host-3:7610), or check the network; \
-                  if they run, ask them whether this node was removed; if their disks are lost, \
-                  restore a backup: `epochd restore --help`";
+                  if they run, ask them whether this node was removed";
     assert_eq!(health.findings[0].action, action);
     for node in &mut status.nodes[1..] {
         node.state = "lost".to_owned();

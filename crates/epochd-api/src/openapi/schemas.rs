@@ -10,12 +10,13 @@ use crate::fields::parse::SESSIONS_MAX;
 
 const DURATION: &str = ".google.protobuf.Duration";
 /// The repeated fields that the JSON form omits, either when they are empty or always.
-const OMITTED_IF_EMPTY: [(&str, &str); 5] = [
+const OMITTED_IF_EMPTY: [(&str, &str); 6] = [
     ("KeepAliveResponse", "lost"),
     ("MembersResponse", "peer_cas"),
     ("Node", "cannot_reach"),
     ("Node", "disks"),
     ("StatusResponse", "records_near_limit"),
+    ("StatusResponse", "tasks_near_limit"),
 ];
 
 pub(super) fn reference(name: &str) -> Value {
