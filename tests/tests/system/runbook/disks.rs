@@ -35,6 +35,9 @@ async fn roll_a_majority_back() -> Result<(Shell, u64)> {
         folder::copy(data, &data.with_extension("old"))?;
     }
     shell.cluster.start_all().await?;
+    // Let node 3 lead, because only a leader is sure to learn what its peers have acknowledged.
+    shell.cluster.agreed().await?;
+    shell.json("leader transfer 3").await?;
     let grant = shell.acquire("kept", &shell.session("ann").await?).await?;
     shell.json(format!("record put kept ann {grant}")).await?;
     take(&shell.http()?, "later", 10).await?;
@@ -120,8 +123,7 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test slow"]
-    async fn a_shorter_history_makes_room_at_once_and_cleared_records_after_two_snapshots()
-    -> Result<()> {
+    async fn a_shorter_history_makes_room_and_cleared_records_after_two_snapshots() -> Result<()> {
         const MIB: u64 = 1 << 20;
         let cluster = Cluster::init_nodes(1, &["--log-segment-bytes=65536"])?;
         let mut shell = Shell::start(cluster).await?;
@@ -152,6 +154,8 @@ mod slow {
             .cluster
             .set_environment(1, "EPOCHD_HISTORY_MAX_BYTES", "1MiB")?;
         shell.cluster.start_all().await?;
+        // The newest file, of up to 2 MiB, can go only after the next block of entries has closed it.
+        take(&shell.http()?, "more", 300).await?;
         eventually!(folder::bytes(&history)? <= MIB);
 
         let before = folder::bytes(&data)?;
