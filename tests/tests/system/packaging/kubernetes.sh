@@ -36,7 +36,8 @@ no_holder_is_lost() {
 lose_volumes() { kubectl delete -n epochd "${@/#/pvc/data-epochd-}" "${@/#/pod/epochd-}"; }
 is_waiting() { kubectl exec -n epochd "epochd-$1" -- sh -c 'cd /var/lib/epochd && [ -d waiting -a ! -e seed.json ]'; }
 secret_versions() { field secrets '.items[] | select(.type == "Opaque").metadata.resourceVersion'; }
-upgrade() { helm upgrade epochd ./epochd-*-chart.tgz -n epochd --reset-then-reuse-values "$@"; }
+# After two replacements, the pods are unready until a second key signs, which takes 10 minutes.
+upgrade() { helm upgrade epochd ./epochd-*-chart.tgz -n epochd --reset-then-reuse-values --timeout 15m "$@"; }
 may() { kubectl auth can-i -n epochd --as "system:serviceaccount:epochd:$1" "${@:2}" || true; }
 
 # Checks that the replacing Job fails without a second try, advises a restore, and leaves the given pods
