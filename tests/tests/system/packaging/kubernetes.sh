@@ -80,7 +80,7 @@ are_current() {
     has pods "$NODE_PODS | map(.metadata | select(.labels[\"controller-revision-hash\"] == \"$revision\").name[-1:]) | add // \"-\"" "$1"
 }
 
-# Leaves the pod number $1 without a host. Jobs can still run on the hosts of the other two.
+# Leaves the pod number $1 without a host. Jobs can still run on the hosts of the other pods.
 take_down() {
     local hosts
     kubectl cordon --selector kubernetes.io/hostname >/dev/null
@@ -170,7 +170,12 @@ same "$(member_ids)" 2,5,6
 step "the cluster grows to five, and shrinks only by removed members"
 follow 'Change the number of nodes' 1
 same "$(member_ids)" 2,5,6,7,8
-refused 'still votes' upgrade --set replicas=3
+refused 'is a member, and is not listed' upgrade --set replicas=3
+take_down 4
+refused 'is a member, and is not listed' upgrade --set replicas=4
+has statefulset/epochd .spec.replicas 5
+kubectl uncordon --selector kubernetes.io/hostname >/dev/null
+await has statefulset/epochd .status.readyReplicas 5
 follow 'Change the number of nodes' 2
 same "$(member_ids)" 2,5,6
 no_holder_is_lost

@@ -1,9 +1,10 @@
 {{/*
 The spec of a Job that runs `epochctl cluster form`. Takes a dict:
-  root         the chart's context
-  makesTicket  first make the ticket, without which no node's pod starts
-  replaces     also replace nodes that lost their volume
-  restartArgs  run `epochctl cluster restart-pods` instead, with these further arguments
+  root          the chart's context
+  makesTicket   first make the ticket, without which no node's pod starts
+  replaces      also replace nodes that lost their volume
+  omitsWorkers  leave the workers as they are
+  restartArgs   run `epochctl cluster restart-pods` instead, with these further arguments
 */}}
 {{- define "epochd.formingJob" -}}
 {{- $name := include "epochd.name" .root -}}
@@ -57,7 +58,7 @@ template:
           {{- if .replaces }}
           - --replace
           {{- end }}
-          {{- range $values.workers }}
+          {{- range empty .omitsWorkers | ternary $values.workers list }}
           {{- /* Kubernetes expands $(NAME) in arguments. */}}
           - {{ printf "--worker=%s=%s" .name .prefix | replace "$" "$$" | quote }}
           {{- end }}

@@ -17,22 +17,12 @@
 {{- end }}
 {{- end }}
 
-{{- /* `lookup` finds nothing in `helm template`, so only an upgrade by Helm has these checks. */ -}}
+{{- /* `lookup` finds nothing in `helm template`, so only an upgrade by Helm has this check. */ -}}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
 {{- if deepEqual .spec.selector.matchLabels (include "epochd.selector" $ | fromYaml) }}
 
 {{- if ne .metadata.name $name }}
 {{- fail (printf "the name %s would form a second cluster in place of %s: set fullnameOverride=%[2]s" $name .metadata.name) }}
-{{- end }}
-
-{{- /* Refuse to stop a pod that is ready. Its node still votes, because a removed member is never ready. */ -}}
-{{- range untilStep (int $.Values.replicas) (int .spec.replicas) 1 }}
-{{- $pod := printf "%s-%d" $name . }}
-{{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
-{{- if and (eq .type "Ready") (eq .status "True") }}
-{{- fail (printf "replicas=%d would stop %s, which still votes: raise replicas, or first run `epochctl member remove` for its node" (int $.Values.replicas) $pod) }}
-{{- end }}
-{{- end }}
 {{- end }}
 
 {{- end }}

@@ -16,8 +16,8 @@ metadata:
 spec:
   {{- include "epochd.formingJob" (dict "root" . "restartArgs" (list $name "--allow-unready")) | nindent 2 }}
 ---
-# Helm does not wait for the pods of a StatefulSet with OnDelete. This last hook does, so that the Service and
-# checks.yaml see all pods as ready once Helm has returned.
+# Helm does not wait for the pods of a StatefulSet with OnDelete. This last hook does, so that all pods are
+# ready once Helm has returned.
 apiVersion: batch/v1
 kind: Job
 metadata:
