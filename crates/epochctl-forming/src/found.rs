@@ -47,7 +47,7 @@ impl Run<'_> {
                 incarnation,
                 node,
             };
-            self.enrol(waiting, identity, place, &[]).await?;
+            self.enrol(survey, waiting, identity, place, &[]).await?;
             has_enrolled = true;
         }
         Ok(has_enrolled)

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use epoch_proto::v1;
-use epochd_enrolment::Certificate;
 use epochd_enrolment::messages::{Delivery, Identity, MemberKind};
+use epochd_enrolment::{Authority, Certificate};
 
 use crate::authorities::CaKind;
 use crate::cluster::LiveCluster;
 use crate::decide::{MemberStep, Situation, is_learner};
 use crate::error::Result;
+use crate::peers::Peer;
 use crate::records::{Binding, Fact};
 use crate::run::Run;
 use crate::survey::{Survey, WaitingNode, check_dialable};
@@ -44,7 +45,7 @@ impl Run<'_> {
             }
             Some(MemberStep::Add(new)) => {
                 self.prepare_joiner(survey, cluster, new).await?;
-                self.add(cluster, new).await?;
+                self.add(survey, cluster, new).await?;
             }
             Some(MemberStep::Remove(old, new)) => {
                 // Inspect the new node again, now that the members have been read. Another run may
@@ -81,7 +82,7 @@ impl Run<'_> {
                 .chain([peer]),
         )?;
         // Issue a trial certificate. No node has the id 0, and the certificate is not handed out.
-        self.certify_peer(new, cluster.identity_of(0), &cluster.peer_cas)
+        self.certify_peer(survey, new, cluster.identity_of(0), &cluster.peer_cas)
             .await?;
         self.prepare_server(survey, new).await
     }
@@ -99,7 +100,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn add(&self, cluster: &LiveCluster, new: &WaitingNode) -> Result {
+    async fn add(&self, survey: &Survey, cluster: &LiveCluster, new: &WaitingNode) -> Result {
         let [client, peer, admin] = new.candidate.addresses.clone();
         // Repeating this call returns the same learner.
         let added = cluster
@@ -112,6 +113,7 @@ impl Run<'_> {
             .await?;
         let identity = cluster.identity_of(added.node);
         self.enrol(
+            survey,
             new,
             identity,
             MemberKind::Joiner(added.join_token),
@@ -123,6 +125,7 @@ impl Run<'_> {
     /// Binds an id to a waiting node's keys, and delivers its membership.
     pub(crate) async fn enrol(
         &self,
+        survey: &Survey,
         new: &WaitingNode,
         identity: Identity,
         place: MemberKind,
@@ -138,7 +141,7 @@ impl Run<'_> {
         if self.store.settle_binding(identity, own.clone()).await? != own {
             return Err(seen.changed());
         }
-        let (certificate, peer_cas) = self.certify_peer(new, identity, peer_cas).await?;
+        let (certificate, peer_cas) = self.certify_peer(survey, new, identity, peer_cas).await?;
         let delivery = Delivery::Membership {
             certificate,
             peer_cas,
@@ -153,6 +156,7 @@ impl Run<'_> {
     /// `peer_cas`, or the store's CA if `peer_cas` is empty.
     async fn certify_peer(
         &self,
+        survey: &Survey,
         new: &WaitingNode,
         identity: Identity,
         peer_cas: &[String],
@@ -167,11 +171,15 @@ impl Run<'_> {
             known => known.join("\n"),
         };
         let issue = |ca| self.issue_peer(&ca, identity, &new.candidate.keys.peer, &trusted);
-        // During a replacement, some nodes may not trust the next CA yet. So use that CA only if
-        // the leader no longer trusts the current one, or its key is lost.
+        // During a replacement, all nodes trust the next CA once one of them uses it, and some may
+        // then trust no other. Before that, use the next CA only if the current one is unusable.
+        let is_in_use = |next: &Authority| {
+            let mut peers = survey.running.iter().filter_map(Peer::of);
+            peers.any(|peer| peer.certificate.is_issued_by(&next.own))
+        };
         let chain = match (ca.current().and_then(issue), ca.next()) {
-            (Err(_unusable), Some(next)) => issue(next),
-            (chain, _) => chain,
+            (current, Some(next)) if current.is_err() || is_in_use(&next) => issue(next),
+            (current, _) => current,
         };
         Ok((chain?, trusted))
     }

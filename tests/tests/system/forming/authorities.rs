@@ -279,6 +279,53 @@ mod slow {
         Ok(())
     }
 
+    /// Leaves a change of the peer CA before its last round: the nodes use the new CA, and trust both.
+    async fn interrupted_change() -> Result<Hosts> {
+        const NEXT_KEY: &str =
+            "\nThe key of the next CA, which epochctl cluster form is changing to:\n";
+        let mut hosts = Hosts::waiting(3).await?;
+        hosts.formed("").await?;
+        let old_ca = hosts.read("keys/peer-ca.pem")?;
+        let old_key = hosts.read("keys/peer-ca-key.pem")?;
+        hosts.formed("--new-ca peer").await?;
+        let cas = old_ca + &hosts.read("keys/peer-ca.pem")?;
+        let keys = old_key + NEXT_KEY + &hosts.read("keys/peer-ca-key.pem")?;
+        fs::write(hosts.keys().join("peer-ca.pem"), &cas)?;
+        fs::write(hosts.keys().join("peer-ca-key.pem"), keys)?;
+        for host in 1..=3 {
+            fs::write(hosts.local.folder(host).join("tls/peer-ca.pem"), &cas)?;
+            hosts.restart(host).await?;
+        }
+        Ok(hosts)
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_node_that_joins_late_in_a_change_starts_under_the_new_peer_ca() -> Result<()> {
+        let mut hosts = interrupted_change().await?;
+        hosts.wipe(3).await?;
+        let output = hosts.form("--wait 50s --replace").await?;
+        output.exits(0, &["as node 4", "replaced the peer CA"])?;
+        ensure!(
+            !output.stderr.contains("issued a peer certificate"),
+            "{}",
+            output.stderr
+        );
+        assert_eq!(hosts.voters().await?, [1, 2, 4]);
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_key_that_was_stolen_during_an_interrupted_change_is_shut_out() -> Result<()> {
+        let hosts = interrupted_change().await?;
+        steal(&hosts)?;
+        assert_eq!(accept_the_thief(&hosts).await?, 3);
+        form_under_load(&hosts, "--new-ca peer").await?;
+        assert_eq!(accept_the_thief(&hosts).await?, 0);
+        Ok(())
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test slow"]
     async fn a_change_of_both_cas_continues_after_a_kill_at_each_step() -> Result<()> {
