@@ -258,6 +258,8 @@ pub(super) fn would_be_accepted(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use epoch_core::ClusterId;
     use uuid::Uuid;
 
@@ -293,6 +295,23 @@ mod tests {
         for node in [NAME.node, NAME.node + 1, NAME.node] {
             ca.write(node, folder.path()).unwrap();
             assert_eq!(reloads(false), node == NAME.node);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_ends_with_its_certificate_but_not_with_a_clock_set_back() {
+        const CENTURY_S: u64 = 100 * 365 * 86_400;
+        let (_ca, folder) = provisioned();
+        let tls = PeerTls::open(folder.path(), NAME).unwrap();
+        let chain = files::certificates(&folder.path().join("tls/peer.pem")).unwrap();
+        for (clock_s, ends) in [(1, false), (UnixTime::now().as_secs() + CENTURY_S, true)] {
+            let clock = UnixTime::since_unix_epoch(Duration::from_secs(clock_s));
+            let closing = CancellationToken::new();
+            distrust::watch(&tls.0, &chain, &closing, move |now, own, others| {
+                now.callers.verify_client_cert(own, others, clock).map(drop)
+            });
+            let closed = tokio::time::timeout(Duration::from_secs(600), closing.cancelled());
+            assert_eq!(closed.await.is_ok(), ends, "at {clock_s}");
         }
     }
 

@@ -102,6 +102,24 @@ async fn a_file_with_bom_and_crlf_is_reloaded_unless_it_is_wrong() -> Result<()>
 
 #[tokio::test]
 #[ignore = "needs tools (postgres): run scripts/test system"]
+async fn a_reload_fails_if_a_flag_hides_the_files_new_pin() -> Result<()> {
+    let site = Site::sqlite().await?;
+    let (upstream, mut pin) = (&site.upstream.url, site.cluster.pin()?);
+    let flags = format!("--listen 127.0.0.1:0 --upstream {upstream} --scope a --pin {pin}");
+    site.put("gateway.toml", &format!("pin = '{pin}'"))?;
+    let gateway = site
+        .ready(site.command(format!("--config gateway.toml {flags}"))?)
+        .await?;
+    pin.root = epoch_tests::cluster::Cluster::init()?.pin()?.root;
+    site.put("gateway.toml", &format!("pin = '{pin}'"))?;
+    gateway.signal(Signal::HUP)?;
+    eventually!(gateway.log()?.contains("--pin overrides"));
+    assert!(!gateway.log()?.contains("the settings are reloaded"));
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn sigterm_waits_until_each_call_has_ended_or_timed_out() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let hasty = "route = [{ path = '/hangs', scope = 'hangs', timeout = '1s' }]";

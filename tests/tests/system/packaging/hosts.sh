@@ -213,3 +213,13 @@ play >/dev/null
 same "$(sed -n '/is ready again/,/^$/p' play.log | grep -c '^ok')" 3
 [[ $(process_of node-c) != "$before" ]]
 grants
+
+step "with two voters left on three hosts, it restarts neither"
+ctl member ok-to-stop node-c --wait 2m
+ctl member remove "$(jq .node node-c/var/lib/epochd/seed.json)"
+rm workstation/root/*.deb
+"$checkout/scripts/package" --binaries "$binaries" --version 1000 --out workstation/root deb
+before=$(process_of node-a)
+refused 'fewer than three voters' play --limit node-a -e epochd_wait_s=5
+same "$(process_of node-a)" "$before"
+grants
