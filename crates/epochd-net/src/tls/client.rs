@@ -101,12 +101,13 @@ impl ListenerTls for ClientTls {
 
     fn close_on_distrust(&self, chain: &[CertificateDer<'static>], closing: &CancellationToken) {
         let Some(tls) = &self.0 else { return };
-        distrust::watch(tls, chain, closing, |now, end_entity, intermediates| {
-            let verified =
-                now.callers
-                    .verify_client_cert(end_entity, intermediates, UnixTime::now());
-            verified.map(drop)
-        });
+        distrust::watch(
+            tls,
+            chain,
+            closing,
+            UnixTime::now,
+            |tls, own, others, time| tls.callers.verify_client_cert(own, others, time).map(drop),
+        );
     }
 }
 

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::CertificateError::{NotValidYet, NotValidYetContext};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_util::sync::CancellationToken;
 
@@ -19,18 +18,26 @@ use super::verify::describe;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Starts a task that cancels `closing` once `verify` refuses the chain. `verify` gets the current
-/// configuration, the end entity and the intermediates. The task ends when `closing` is cancelled.
+/// configuration, the end entity, the intermediates and the time. The task ends when `closing` is
+/// cancelled.
 pub(super) fn watch<T: Send + Sync + 'static>(
     tls: &Arc<Reloading<T>>,
     chain: &[CertificateDer<'static>],
     closing: &CancellationToken,
-    verify: impl Fn(&T, &CertificateDer<'_>, &[CertificateDer<'_>]) -> Result<(), rustls::Error>
+    clock: impl Fn() -> UnixTime + Send + 'static,
+    verify: impl Fn(
+        &T,
+        &CertificateDer<'_>,
+        &[CertificateDer<'_>],
+        UnixTime,
+    ) -> Result<(), rustls::Error>
     + Send
     + 'static,
 ) {
     let tls = Arc::clone(tls);
     let chain = chain.to_vec();
     let token = closing.clone();
+    let opened = clock();
     let watching = async move {
         let Some((end_entity, intermediates)) = chain.split_first() else {
             return;
@@ -40,15 +47,13 @@ pub(super) fn watch<T: Send + Sync + 'static>(
         // Verify at once too, because the files may have been reloaded during the handshake, and
         // because a resumed TLS session skips the verification.
         let error = loop {
-            match verify(&tls.current(), end_entity, intermediates) {
-                // The handshake accepted the dates, so this node's clock was set back. Keep the
-                // connection, over which the node learns that its clock is wrong.
-                Ok(())
-                | Err(rustls::Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. })) =>
-                    {}
-                Err(error) => break error,
+            // If this node's clock was set back, keep the connection, over which the node learns
+            // that its clock is wrong.
+            let time = clock().max(opened);
+            if let Err(error) = verify(&tls.current(), end_entity, intermediates, time) {
+                break error;
             }
-            let left_s = expires_s.checked_sub(UnixTime::now().as_secs());
+            let left_s = expires_s.checked_sub(time.as_secs());
             let left = left_s.map(|left_s| Duration::from_secs(left_s.saturating_add(1)));
             tokio::select! {
                 Ok(()) = reloads.changed() => {}

@@ -93,14 +93,11 @@ impl PeerTls {
             &self.0,
             chain,
             closing,
-            move |now, end_entity, intermediates| {
-                let verified = now.dialled.verify_server_cert(
-                    end_entity,
-                    intermediates,
-                    &server,
-                    &[],
-                    UnixTime::now(),
-                );
+            UnixTime::now,
+            move |tls, own, others, time| {
+                let verified = tls
+                    .dialled
+                    .verify_server_cert(own, others, &server, &[], time);
                 verified.map(drop)
             },
         );
@@ -174,12 +171,13 @@ impl ListenerTls for PeerTls {
     }
 
     fn close_on_distrust(&self, chain: &[CertificateDer<'static>], closing: &CancellationToken) {
-        distrust::watch(&self.0, chain, closing, |now, end_entity, intermediates| {
-            let verified =
-                now.callers
-                    .verify_client_cert(end_entity, intermediates, UnixTime::now());
-            verified.map(drop)
-        });
+        distrust::watch(
+            &self.0,
+            chain,
+            closing,
+            UnixTime::now,
+            |tls, own, others, time| tls.callers.verify_client_cert(own, others, time).map(drop),
+        );
     }
 }
 
@@ -304,11 +302,21 @@ mod tests {
         let (_ca, folder) = provisioned();
         let tls = PeerTls::open(folder.path(), NAME).unwrap();
         let chain = files::certificates(&folder.path().join("tls/peer.pem")).unwrap();
-        for (clock_s, ends) in [(1, false), (UnixTime::now().as_secs() + CENTURY_S, true)] {
-            let clock = UnixTime::since_unix_epoch(Duration::from_secs(clock_s));
+        let now_s = UnixTime::now().as_secs();
+        // In the last case the chain is not valid yet. That error can hide an unknown CA.
+        for (opened_s, clock_s, ends) in [
+            (now_s, 1, false),
+            (now_s, now_s + CENTURY_S, true),
+            (1, 1, true),
+        ] {
+            let next_s = std::sync::atomic::AtomicU64::new(opened_s);
+            let clock = move || {
+                let time_s = next_s.swap(clock_s, std::sync::atomic::Ordering::Relaxed);
+                UnixTime::since_unix_epoch(Duration::from_secs(time_s))
+            };
             let closing = CancellationToken::new();
-            distrust::watch(&tls.0, &chain, &closing, move |now, own, others| {
-                now.callers.verify_client_cert(own, others, clock).map(drop)
+            distrust::watch(&tls.0, &chain, &closing, clock, |tls, own, others, time| {
+                tls.callers.verify_client_cert(own, others, time).map(drop)
             });
             let closed = tokio::time::timeout(Duration::from_secs(600), closing.cancelled());
             assert_eq!(closed.await.is_ok(), ends, "at {clock_s}");
