@@ -6,6 +6,7 @@ mod settings;
 mod store;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ConstantBuilder};
@@ -22,17 +23,14 @@ use self::chain::{BundleChain, ChainError};
 use self::refetch::RefetchLimiter;
 use crate::client::Client;
 use crate::transport::pool::RemoteNode;
-use crate::transport::retry::backoff_between;
 
 pub use self::settings::{REFETCH_AFTER_DEFAULT, TrustSettings};
 pub use self::store::TrustFileError;
 
-/// The pauses after failed fetches double from here to [`PAUSE_MAX`]. Jitter at most doubles them.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The longest pause between two successful fetches, and so about how long a retired key is still
-/// trusted. A fetch usually reads one bundle.
-const INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The longest pause between two fetches, and so about how long a retired key is still trusted. A
+/// fetch usually reads one bundle. Failures do not lengthen the pause, because a cluster that was
+/// silent may come back from a restore, with other keys.
+pub(crate) const INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// How long a change of pins waits for a fetch under the old pins.
 const LAST_FETCH_WITHIN: Duration = Duration::from_secs(2);
 
@@ -57,6 +55,8 @@ struct SharedFollower {
     settings: TrustSettings,
     verifier: Arc<CachedVerifier>,
     refetch: RefetchLimiter,
+    /// See [`TrustFollower::is_cut_off`].
+    is_cut_off: AtomicBool,
 }
 
 /// Why one node's chain was not adopted.
@@ -66,6 +66,9 @@ enum BundleFetchError {
     Read(#[from] ChainError),
     #[error(transparent)]
     Trust(#[from] TrustError),
+    /// The chain has another root key, and a signing key that the trusted bundle lacks.
+    #[error(transparent)]
+    CutOff(TrustError),
 }
 
 impl TrustFollower {
@@ -105,6 +108,7 @@ impl TrustFollower {
         let shared = Arc::new(SharedFollower {
             verifier: Arc::new(CachedVerifier::new(settings.verifier(trust), &hash_key)),
             refetch: RefetchLimiter::new(settings.refetch_after),
+            is_cut_off: AtomicBool::new(false),
             client,
             settings,
         });
@@ -154,6 +158,13 @@ impl TrustFollower {
         Ok(())
     }
 
+    /// Whether the cluster has a root key that none of the pins names, and signs with a key that
+    /// this follower therefore cannot learn. Genuine certificates are then refused.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        self.shared.is_cut_off.load(Ordering::Relaxed)
+    }
+
     /// Returns the underlying verifier, for guards and for callers that cannot wait for a fetch.
     /// After the last clone of the follower is dropped, it gets no new bundles.
     #[must_use]
@@ -165,20 +176,17 @@ impl TrustFollower {
 impl SharedFollower {
     /// The fetch loop. It publishes the number of each finished fetch in `fetched`.
     async fn follow(self: Arc<Self>, fetched: watch::Sender<u64>) {
-        let backoff = || backoff_between(PAUSE_MIN, PAUSE_MAX);
-        let mut pauses = backoff();
+        let mut had_succeeded = true;
         loop {
             let (number, on_demand) = self.refetch.begin();
             let succeeded = self.fetch(number, on_demand).await;
+            if had_succeeded && !succeeded {
+                tracing::warn!("no node has valid trust bundles; keeping the last one");
+            }
+            had_succeeded = succeeded;
             fetched.send_replace(number);
-            let pause = if succeeded {
-                pauses = backoff();
-                self.interval()
-            } else {
-                pauses.next().unwrap_or(PAUSE_MAX)
-            };
             tokio::select! {
-                () = sleep(pause) => {}
+                () = sleep(self.interval()) => {}
                 () = self.refetch.requested() => {}
             }
         }
@@ -204,7 +212,7 @@ impl SharedFollower {
         let mut nodes = self.client.transport().pool().known();
         let first = usize::try_from(number).unwrap_or(0) % nodes.len().max(1);
         nodes.rotate_left(first);
-        let mut succeeded = false;
+        let (mut succeeded, mut is_cut_off) = (false, false);
         for node in nodes {
             let endpoint = &node.endpoint;
             match self.fetch_from(&node).await {
@@ -221,12 +229,13 @@ impl SharedFollower {
                     tracing::debug!(node = %endpoint, %error, "no trust bundles from this node");
                 }
                 Err(error) => {
+                    is_cut_off |= matches!(error, BundleFetchError::CutOff(_));
                     tracing::warn!(node = %endpoint, %error, "a node's trust bundles are refused");
                 }
             }
         }
-        if !succeeded {
-            tracing::warn!("no node has valid trust bundles; keeping the last one");
+        if succeeded || is_cut_off {
+            self.is_cut_off.store(!succeeded, Ordering::Relaxed);
         }
         succeeded
     }
@@ -246,7 +255,17 @@ impl SharedFollower {
             chain = BundleChain::read_from(&self.client, node, 0).await?;
             adopted = self.verifier.adopt(&chain.bundles);
         }
-        let mut newer = adopted?;
+        let has_new_signer = || {
+            let now_s = epoch_clock::unix_ms() / 1_000;
+            let newest = chain.bundles.last().into_iter();
+            let mut keys = newest.flat_map(|newest| newest.bundle().keys());
+            let is_known = |kid| current.is_some_and(|bundle| bundle.find(kid).is_some());
+            keys.any(|key| key.since_s <= now_s && !is_known(key.key.id()))
+        };
+        let mut newer = adopted.map_err(|error| match error {
+            TrustError::OtherRoot { .. } if has_new_signer() => BundleFetchError::CutOff(error),
+            _ => error.into(),
+        })?;
         for statement in &chain.statements {
             match self
                 .verifier

@@ -64,10 +64,19 @@ impl Cluster for RemoteCluster {
         &'a self,
         token: &'a str,
     ) -> BoxFuture<'a, Result<Arc<Certificate>, VerifyError>> {
-        Box::pin(self.trust.verify(token, unix_ms()))
+        Box::pin(async move {
+            let verified = self.trust.verify(token, unix_ms()).await;
+            verified.map_err(|error| match error.needs_newer_keys() {
+                true => self.missing_trust().unwrap_or(error),
+                false => error,
+            })
+        })
     }
 
     fn missing_trust(&self) -> Option<VerifyError> {
+        if self.trust.is_cut_off() {
+            return Some(VerifyError::NoBundle);
+        }
         // An empty token is enough, because the verifier checks its bundle before it looks at the
         // token.
         let error = self.trust.verifier().verify("", unix_ms()).err();

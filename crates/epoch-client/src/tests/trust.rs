@@ -9,7 +9,7 @@ use epoch_core::{
 };
 
 use super::*;
-use crate::trust::PAUSE_MAX;
+use crate::trust::INTERVAL_MAX;
 use crate::v1::BundleRequest;
 
 const MAX_AGE: Duration = Duration::from_secs(600);
@@ -213,7 +213,7 @@ async fn a_rolled_back_node_is_skipped_for_the_next() {
     sleep(MAX_AGE).await;
     let third = next(new.bundle(), &[(1, 5), (2, 2), (3, 3)], [4, 3]);
     serve(&good, &[&old, &new, &third]);
-    sleep(PAUSE_MAX * 2).await;
+    sleep(INTERVAL_MAX).await;
     assert_eq!(sequence(&follower), 3);
 }
 
@@ -229,7 +229,7 @@ async fn without_nodes_it_has_no_bundle_at_first_and_later_keeps_its_last_until_
         Some(VerifyError::NoBundle)
     );
     node.reply::<BundleRequest>(&[Serve, Refuse(Reason::NoLeader)]);
-    sleep(PAUSE_MAX * 2).await;
+    sleep(INTERVAL_MAX).await;
     assert_eq!(sequence(&follower), 1);
 
     node.received::<BundleRequest>(fetches(&node) + 3).await;
@@ -237,6 +237,25 @@ async fn without_nodes_it_has_no_bundle_at_first_and_later_keeps_its_last_until_
     let later_ms = unix_ms() + (LIFETIME_S + 60) * 1_000;
     let expired = follower.verify(&token, later_ms).await;
     assert!(matches!(expired, Err(VerifyError::BundleExpired { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missed_root_key_cuts_off_only_once_an_unknown_key_signs() {
+    let old = first(1);
+    let (node, follower) = following(&[&old]).await;
+    let terms = old.bundle().terms();
+    let new_root = RootKey::from_seed(terms.cluster, terms.incarnation, &[101; 32]).unwrap();
+    for (since_s, is_cut_off) in [(now_s() + 3_600, false), (0, true)] {
+        let mut keys = keys(&[(1, 4), (1, 1), (2, 2), (3, 3)]);
+        keys[0].since_s = since_s;
+        let new = new_root.sign_replacement(old.bundle(), now_s(), keys);
+        serve(&node, &[&new.unwrap()]);
+        sleep(INTERVAL_MAX * 2).await;
+        assert_eq!(follower.is_cut_off(), is_cut_off);
+    }
+    follower.repin(new_root.pin().into()).await.unwrap();
+    sleep(INTERVAL_MAX).await;
+    assert!(!follower.is_cut_off());
 }
 
 #[tokio::test(start_paused = true)]

@@ -134,24 +134,19 @@ pub(super) fn sources(status: &Status) -> impl Iterator<Item = &(dyn Error + 'st
 /// The pauses between the tries of a call. The caller's deadline ends them. They grow slowly,
 /// because an election takes under a second and the call should go on soon after it.
 pub(crate) fn call_pauses() -> ExponentialBackoff {
-    endless(PAUSE_MIN, PAUSE_MAX).with_factor(1.05).build()
+    endless().with_factor(1.05).build()
 }
 
 /// The pauses between the tries to open a stream.
 pub(crate) fn backoff() -> ExponentialBackoff {
-    backoff_between(PAUSE_MIN, PAUSE_MAX)
-}
-
-/// Returns a backoff whose pauses double from `min` up to `max`.
-pub(crate) fn backoff_between(min: Duration, max: Duration) -> ExponentialBackoff {
-    endless(min, max).build()
+    endless().build()
 }
 
 /// A backoff that never ends. It has jitter, so that clients spread out.
-fn endless(min: Duration, max: Duration) -> ExponentialBuilder {
+fn endless() -> ExponentialBuilder {
     ExponentialBuilder::default()
-        .with_min_delay(min)
-        .with_max_delay(max)
+        .with_min_delay(PAUSE_MIN)
+        .with_max_delay(PAUSE_MAX)
         .with_jitter()
         .without_max_times()
 }
