@@ -116,6 +116,57 @@ def test_a_delivery_that_is_rolled_back_is_repeated(guarded: Guarded, scope: str
         assert not guarded.accepts(guarded.stolen)
 
 
+@pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
+def test_a_delivery_from_an_old_snapshot_disturbs_no_write(
+    guarded: Guarded, scope: str, level: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:
+        db.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
+        db.execute("SELECT 1")
+        # This changes the row that the import must change, after the writer's snapshot.
+        guarded.forget_retirement()
+        assert g.admit(db).revision == 1
+        db.commit()
+
+        def write() -> bool:
+            with db.transaction():
+                db.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
+                g.admit(db)
+            return not guarded.accepts(guarded.stolen)
+
+        until(write)
+    assert "may still trust" not in caplog.text
+
+
+def test_a_writer_that_always_rolls_back_makes_way_for_the_others(
+    guarded: Guarded, scope: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("epochd._courier._PAUSE_SECONDS_UNDECIDED", 3600)
+    with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:
+        for _ in range(3):
+            db.rollback()
+            g.admit(db)
+        with epochd.connect() as other, other.grant(f"{scope}/other") as h:  # noqa: SIM117
+            with psycopg.connect(guarded.url) as second:
+                h.execute(second, "SELECT 1")
+        assert not guarded.accepts(guarded.stolen)
+
+
+def test_an_importer_that_stays_in_the_way_is_reported(
+    guarded: Guarded, scope: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("epochd._courier._PAUSE_SECONDS_UNDECIDED", 0)
+    with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:  # noqa: SIM117
+        with guarded.admin.transaction(force_rollback=True):
+            chain = json.dumps(epochctl("key", "bundle"))
+            guarded.admin.execute("SELECT epoch_guard.import_bundles(%s)", [chain])
+            g.execute(db, "SELECT 1")
+            assert "may still trust" not in caplog.text
+            for _ in range(15):
+                g.execute(db, "SELECT 1")
+    assert caplog.text.count("may still trust a retired key: 55P03") == 1
+
+
 def test_a_write_does_not_wait_for_another_importer(guarded: Guarded, scope: str) -> None:
     with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:
         with guarded.admin.transaction(force_rollback=True):

@@ -68,6 +68,9 @@ BEGIN
     IF NOT FOUND THEN
         RETURN epoch_guard.import_bundles(chain);
     END IF;
+    IF current_setting('idle_in_transaction_session_timeout')::interval NOT BETWEEN '1 ms' AND '5 min' THEN
+        PERFORM set_config('idle_in_transaction_session_timeout', '5min', true);
+    END IF;
     IF new.root <> old.root THEN
         roots := old.root || epoch_guard.next_roots();
         PERFORM epoch_guard.store_roots(roots, roots[array_position(roots, new.root):]);
@@ -117,7 +120,7 @@ BEGIN
         IF EXISTS (SELECT FROM epoch_guard.former_root WHERE root = ANY (roots)) THEN
             PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'other_pin',
                 'a pin that the guard has dropped is listed after a newer one',
-                'list the pins oldest first, or give only the newest');
+                'list the pins oldest first; only `--replace-pin` brings a dropped pin back');
         END IF;
     ELSE
         PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'other_pin',
@@ -147,8 +150,9 @@ BEGIN
             AND epoch_guard.as_32_bytes(bundle -> 'root') = config.root,
         'other_pin', format('the bundle is not from the pinned cluster %s, or has another root key',
             config.cluster),
-        'check the endpoints; if the cluster was created anew or has a new root key, have the '
-            || 'guard''s owner run `epochctl guard install --pin NEW_PIN --replace-pin`');
+        'check the endpoints, and compare the pin with `epochctl key pin`: a new pin works only '
+            || 'after `epochctl key submit`; if the cluster was created anew or has a new root key, '
+            || 'have the guard''s owner run `epochctl guard install --pin NEW_PIN --replace-pin`');
     PERFORM epoch_guard.demand(
         epoch_guard.has_only(bundle, 'iss', 'incarnation', 'sequence', 'root', 'iat', 'exp',
             'lifetime', 'max_age', 'keys')

@@ -21,6 +21,8 @@ const PAUSE_UNDECIDED: Duration = Duration::from_secs(5);
 const PAUSE_REFUSED: Duration = Duration::from_secs(60);
 /// The pause after a success. A restore of the database may bring an older bundle back.
 const PAUSE_DELIVERED: Duration = Duration::from_secs(300);
+/// After this many tries with another importer in the way, the delivery is reported.
+const BLOCKED_TRIES_QUIET: u32 = 12;
 /// Gives up soon if another transaction is importing, because that may stay open for long.
 const LIMIT_LOCK_WAIT: &str = "SELECT set_config('lock_timeout', '50ms', true)";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
@@ -46,7 +48,8 @@ struct LastDelivery {
     rank: BundleRank,
     statements: Vec<String>,
     repeat_at: Instant,
-    was_refused: bool,
+    blocked_tries: u32,
+    was_reported: bool,
 }
 
 impl LastDelivery {
@@ -78,7 +81,7 @@ impl BundleCourier {
     /// unchanged chain is sent only every five minutes, or every minute while the guard refuses it.
     ///
     /// Returns an error for the log, which is no reason to stop the write. A refusal is returned
-    /// only once for each chain.
+    /// only once for each chain, and so is another importer that stays in the way.
     pub async fn deliver(
         &self,
         connection: &mut impl Connection,
@@ -100,16 +103,23 @@ impl BundleCourier {
             self.pause(newest, statements, PAUSE_DELIVERED);
             return None;
         };
-        if let GuardError::Postgres { source, .. } = &error {
-            match ServerError::find(&**source).map(|error| error.code) {
-                Some(LOCK_NOT_AVAILABLE) => return None,
-                Some(_) => {}
+        let is_blocked = match &error {
+            GuardError::Postgres { source, .. } => match ServerError::find(&**source) {
+                Some(found) => found.code == LOCK_NOT_AVAILABLE,
                 None => return Some(error),
-            }
+            },
+            _ => false,
+        };
+        if !is_blocked {
+            self.pause(newest, statements, PAUSE_REFUSED);
         }
-        self.pause(newest, statements, PAUSE_REFUSED);
-        let was_refused = std::mem::replace(&mut self.last().as_mut()?.was_refused, true);
-        (!was_refused).then_some(error)
+        let mut last = self.last();
+        let last = last.as_mut()?;
+        last.blocked_tries += u32::from(is_blocked);
+        if is_blocked && last.blocked_tries < BLOCKED_TRIES_QUIET {
+            return None;
+        }
+        (!std::mem::replace(&mut last.was_reported, true)).then_some(error)
     }
 
     async fn import(
@@ -141,7 +151,8 @@ impl BundleCourier {
             rank: newest.bundle().rank(),
             statements: statements.to_vec(),
             repeat_at: now() + pause,
-            was_refused: same.is_some_and(|last| last.was_refused),
+            blocked_tries: same.as_ref().map_or(0, |last| last.blocked_tries),
+            was_reported: same.is_some_and(|last| last.was_reported),
         });
     }
 

@@ -27,6 +27,8 @@ _PAUSE_SECONDS_UNDECIDED = 5
 _PAUSE_SECONDS_REFUSED = 60
 #: The pause after a success. A restore of the database may bring an older bundle back.
 _PAUSE_SECONDS_DELIVERED = 300
+#: After this many undecided tries, the delivery is reported.
+_UNDECIDED_TRIES_QUIET = 12
 #: Above this many databases, those whose pause is over are forgotten.
 _DATABASES_MAX = 1024
 
@@ -67,7 +69,8 @@ class _Delivery:
     repeat_at: float = 0
     #: The id of the transaction that has imported the chain.
     importer: str | None = None
-    was_refused: bool = False
+    undecided_tries: int = 0
+    was_reported: bool = False
 
 
 class Courier:
@@ -99,22 +102,31 @@ class Courier:
             chain = whole
             outcome, transaction = await self._import(driver, chain)
         if outcome == "imported":
-            delivery.importer, delivery.repeat_at = transaction, 0
+            # If an earlier import was rolled back, keep the pause. Otherwise a writer that always
+            # rolls back would always be in the way of those that commit.
+            if delivery.importer is None:
+                delivery.repeat_at = 0
+            delivery.importer = transaction
             return chain
         if outcome == "known":
             is_uncommitted = transaction is not None and transaction == delivery.importer
             pause = 0 if is_uncommitted else _PAUSE_SECONDS_DELIVERED
             delivery.repeat_at = time.monotonic() + pause
-        elif not outcome.startswith(_UNDECIDED):
+            return None
+        if outcome.startswith(_UNDECIDED):
+            delivery.undecided_tries += 1
+            if delivery.undecided_tries < _UNDECIDED_TRIES_QUIET:
+                return None
+        else:
             delivery.repeat_at = time.monotonic() + _PAUSE_SECONDS_REFUSED
-            if not delivery.was_refused:
-                delivery.was_refused = True
-                log.warning(
-                    "the guard of the database %s has not taken the cluster's trust bundles, and "
-                    "may still trust a retired key: %s",
-                    database.rpartition(" ")[0],
-                    outcome,
-                )
+        if not delivery.was_reported:
+            delivery.was_reported = True
+            log.warning(
+                "the guard of the database %s has not taken the cluster's trust bundles, and "
+                "may still trust a retired key: %s",
+                database.rpartition(" ")[0],
+                outcome,
+            )
         return None
 
     def _delivery(self, database: str, mark: int) -> _Delivery:

@@ -17,6 +17,8 @@ const PAUSE_MS_UNDECIDED = 5000;
 const PAUSE_MS_REFUSED = 60_000;
 /** The pause after a success. A restore of the database may bring an older bundle back. */
 const PAUSE_MS_DELIVERED = 300_000;
+/** After this many undecided tries, the delivery is reported. */
+const UNDECIDED_TRIES_QUIET = 12;
 /** Above this many guards, those whose pause is over are forgotten. */
 const GUARDS_MAX = 1024;
 /**
@@ -54,7 +56,8 @@ interface Attempted {
   repeatAtMs: number;
   /** The id of the transaction that has imported the chain. */
   importer?: string;
-  wasRefused?: boolean;
+  undecidedTries: number;
+  wasReported?: boolean;
 }
 
 /** The database behind each pool or connection. Deliveries are counted by database, so a new connection costs none. */
@@ -93,16 +96,20 @@ export class Courier {
       [outcome, transaction] = await this.#import(query, text);
     }
     if (outcome === 'imported') {
-      Object.assign(delivery, { importer: transaction, repeatAtMs: -Infinity });
+      // If an earlier import was rolled back, keep the pause. Otherwise a writer that always rolls back would always be
+      // in the way of those that commit.
+      if (delivery.importer === undefined) delivery.repeatAtMs = -Infinity;
+      delivery.importer = transaction;
       return text;
     }
     if (outcome === 'known') {
       delivery.repeatAtMs = transaction === delivery.importer ? -Infinity : nowMs() + PAUSE_MS_DELIVERED;
-    } else if (!UNDECIDED.test(outcome)) {
-      delivery.repeatAtMs = nowMs() + PAUSE_MS_REFUSED;
-      if (!delivery.wasRefused) this.#warn(outcome);
-      delivery.wasRefused = true;
+      return undefined;
     }
+    if (!UNDECIDED.test(outcome)) delivery.repeatAtMs = nowMs() + PAUSE_MS_REFUSED;
+    else if (++delivery.undecidedTries < UNDECIDED_TRIES_QUIET) return undefined;
+    if (!delivery.wasReported) this.#warn(outcome);
+    delivery.wasReported = true;
     return undefined;
   }
 
@@ -118,7 +125,7 @@ export class Courier {
     if (guards.size >= GUARDS_MAX) {
       for (const [key, { repeatAtMs }] of guards) if (repeatAtMs <= nowMs()) guards.delete(key);
     }
-    const delivery = { repeatAtMs: -Infinity };
+    const delivery = { repeatAtMs: -Infinity, undecidedTries: 0 };
     guards.set(this.#key, delivery);
     return delivery;
   }

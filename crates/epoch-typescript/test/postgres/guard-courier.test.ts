@@ -82,6 +82,23 @@ test('a delivery that is rolled back is repeated', async (t) => {
   assert.equal(await accepts(stolen), false);
 });
 
+test('a writer that always rolls back makes way for the others', async (t) => {
+  await using g = await (await behind(t)).grant(subject().scope);
+  const limits: unknown[] = [];
+  const connection = await owner.connect();
+  t.after(() => {
+    connection.release();
+  });
+  for (let round = 0; round < 3; round++) {
+    await connection.query('BEGIN');
+    await g.admit(connection);
+    // An import shows by the limit that it sets.
+    limits.push((await connection.query({ text: 'SHOW idle_in_transaction_session_timeout', rowMode: 'array' })).rows[0]);
+    await connection.query('ROLLBACK');
+  }
+  assert.deepEqual(limits, [['5min'], ['5min'], ['0']]);
+});
+
 test('a write does not wait for another importer', async (t) => {
   const db = await opened(t, 'postgres');
   await using g = await (await behind(t)).grant(subject().scope);
