@@ -25,8 +25,8 @@ pub enum TrustError {
     },
     /// The bundle names another root key.
     #[error(
-        "the bundle names the root key {found}, expected {expected}; check the pin, and ask the \
-         cluster's operator which root key is the current one"
+        "the bundle has another root key than the pin (key ids {found} and {expected}); compare \
+         the pin with `epochctl key pin`, and ask the cluster's operator which one is current"
     )]
     OtherRoot {
         /// The root key that the bundle names.

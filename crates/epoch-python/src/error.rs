@@ -93,8 +93,9 @@ impl From<Error> for ErrorDetail {
             ErrorKind::Refused(_) | ErrorKind::Protocol(_) => (None, error.reason()),
         };
         // Replace the Rust client's advice, because it is about request ids, which Python callers
-        // never see.
+        // never see. The advice for a call that reached no node names the cause, such as a wrong CA.
         let next_step = match reason {
+            None if !error.outcome_unknown() => error.next_step(),
             None | Some(Reason::NoLeader | Reason::NoQuorum | Reason::SessionExpired)
                 if kind.is_some() =>
             {

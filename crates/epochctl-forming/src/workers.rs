@@ -161,7 +161,8 @@ impl Run<'_> {
             }
             set_verbs(client, name, prefix, other_verbs(permission)).await?;
             self.changed(format!(
-                "took back {name}'s permission for the scopes that begin with {prefix:?}"
+                "took back {name}'s permission for the scopes that begin with {prefix:?}; the \
+                 scopes that it holds stay held, until you `epochctl revoke` them"
             ));
         }
         Ok(())

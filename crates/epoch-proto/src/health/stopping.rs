@@ -22,7 +22,9 @@ pub fn may_stop(status: &StatusResponse, node: u64) -> Result<(), String> {
         return Err(format!("node {} has no leader: {problem}", status.node));
     }
     let Some(stopping) = status.nodes.iter().find(|member| member.id == node) else {
-        return Err(format!("node {node} is no member"));
+        return Err(format!(
+            "node {node} is no member (see `epochctl member list`)"
+        ));
     };
     let is_current = status.leader == Some(status.node) && VoterCount::of(status).is_majority();
     if !is_voter(stopping) || is_current && matches!(state(stopping), "unheard" | "lost") {

@@ -95,7 +95,10 @@ impl Rollout {
     /// Checks that the pods' states allow the running pod `stopping` to stop.
     pub(super) fn check_others(&self, stopping: &Pod, now_ms: u64) -> Result<(), String> {
         let settle_s = self.settle_s;
-        for Pod { name, state, .. } in &self.pods {
+        // Name a pod that is down before one that only has to settle.
+        let mut pods: Vec<_> = self.pods.iter().collect();
+        pods.sort_by_key(|pod| pod.is_ready());
+        for Pod { name, state, .. } in pods {
             match *state {
                 // The leader may still count on a node that is about to stop.
                 PodState::Going => return Err(format!("{name} is restarting")),
@@ -169,6 +172,9 @@ mod tests {
             let checked = rollout.check_others(&rollout.pods[0], 60_000);
             assert_eq!(checked.is_ok(), may_stop, "{letters}: {checked:?}");
         }
+        let rollout = rollout("RJC");
+        let checked = rollout.check_others(&rollout.pods[0], 60_000);
+        assert_eq!(checked.unwrap_err(), "e-2 is not ready");
     }
 
     #[test]

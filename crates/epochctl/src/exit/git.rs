@@ -133,9 +133,10 @@ impl From<InstallError> for CliError {
                 "give --pin, as `epochctl key pin` prints it, and --branch BRANCH=SCOPE",
             ),
             E::OtherPin { .. } => Self::usage(error, "check yours, or add --replace-pin"),
-            E::FormerPin => {
-                Self::usage(error, "list the pins oldest first, or give only the newest")
-            }
+            E::FormerPin => Self::usage(
+                error,
+                "list the pins oldest first; only `--replace-pin` brings a dropped pin back",
+            ),
             E::NoSuchRule { .. } => {
                 Self::usage(error, "list the rules with `epochctl guard git REPOSITORY`")
             }

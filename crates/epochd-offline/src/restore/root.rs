@@ -55,7 +55,7 @@ impl RootArgs {
         ensure!(
             !backup.is_retired(root.pin().root.id()) && root.incarnation() >= terms.incarnation,
             "{name} is an older root key than the backup's: give the key with the pin {}, or a \
-             later one. If those are lost, see --replace-root",
+             later one. If you have none of those, use `--replace-root create`",
             terms.pin()
         );
         ensure!(
@@ -101,10 +101,14 @@ impl RootArgs {
     pub(super) fn advice(&self, root: &RootKey, before: &Pin) -> String {
         let pin = root.pin();
         let resources = match pin == *before {
-            true => format!("Resources keep their pin: {pin}"),
+            true => format!(
+                "Resources keep their pin: {pin}\nIf they have another pin, the root key was \
+                 replaced after this backup: restore again, with the current key and \
+                 `--replace-root newer`."
+            ),
             false => format!(
-                "This is not the backup's root key. Resources refuse every certificate until they \
-                 have its pin: {pin}"
+                "This is not the backup's root key. A resource refuses every certificate unless it \
+                 has this pin: {pin}"
             ),
         };
         format!(

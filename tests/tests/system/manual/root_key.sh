@@ -142,9 +142,9 @@ old_key_is_shut_out() {
     refused 'Unable to find a signing key' write_jwt thief thief.jwt
     stop_rival
     epochctl key bundle >current.json
-    refused 'names the root key' epochctl key sign current.json --root old-root-key.json
-    refused 'names the root key' epochctl key sign thief-chain.json --root new-root-key.json --replaces "$PIN"
-    epochctl key sign current.json --root old-root-key.json --replaces "$PIN" >takeover.jwt
+    refused 'has another root key' epochctl key sign current.json --root old-root-key.json
+    refused 'has another root key' epochctl key sign thief-chain.json --root new-root-key.json --replaces "$PIN"
+    epochctl key sign current.json --root stolen.json --replaces "$PIN" >takeover.jwt
     refused 'no token' env -u EPOCHCTL_TOKEN_FILE epochctl key submit @takeover.jwt
     refused PERMISSION_DENIED epochctl key submit @takeover.jwt --token-file worker.token
     [[ $(epochctl key pin) == "$PIN" ]]

@@ -84,7 +84,7 @@ are_current() {
 take_down() {
     local hosts
     kubectl cordon --selector kubernetes.io/hostname >/dev/null
-    mapfile -t hosts < <(field pods "$NODE_PODS | .[] | select(.metadata.name != \"epochd-$1\").spec.nodeName")
+    mapfile -t hosts < <(field pods "$NODE_PODS | .[] | select(.metadata.name != \"epochd-$1\").spec.nodeName // empty")
     kubectl uncordon "${hosts[@]}" >/dev/null
     kubectl delete -n epochd "pod/epochd-$1"
 }
@@ -171,8 +171,9 @@ step "the cluster grows to five, and shrinks only by removed members"
 follow 'Change the number of nodes' 1
 same "$(member_ids)" 2,5,6,7,8
 refused 'is a member, and is not listed' upgrade --set replicas=3
+take_down 3
 take_down 4
-refused 'is a member, and is not listed' upgrade --set replicas=4
+refused 'is a member, and is not listed' upgrade --set replicas=3
 has statefulset/epochd .spec.replicas 5
 kubectl uncordon --selector kubernetes.io/hostname >/dev/null
 await has statefulset/epochd .status.readyReplicas 5
@@ -244,6 +245,8 @@ follow Uninstall 1
 unpack_release
 helm install epochd release/crates/epochd/packaging/chart -n epochd --wait --set image.repository=epochd,image.tag=new >/dev/null
 for ordinal in 0 1 2; do
+    # Let the pods settle, so that only the pod that is down can hold the upgrade back.
+    await has statefulset/epochd .status.availableReplicas 3
     take_down $ordinal
     ready=$(other_pods $ordinal)
     refused "epochd-$ordinal is not ready" upgrade --wait --set "forming.waitSeconds=8,podAnnotations.round=r$ordinal"

@@ -1,6 +1,6 @@
 //! `key sign`: signs the successor of a chain's newest bundle, offline.
 
-use epoch_core::{Bundle, BundleKey, KeyId, Pin};
+use epoch_core::{Bundle, BundleKey, KeyId, Pin, RootKey};
 use serde_json::json;
 
 use crate::args::{Globals, RootKeyArg, read_root_key};
@@ -46,8 +46,11 @@ impl KeySignArgs {
         let chain = SuppliedChain::read(&self.chain)?;
         // Never verify the chain under its own word. Guards accept whatever the root key signs, even
         // if the cluster refuses it.
-        let pin = self.replaces.unwrap_or_else(|| root.pin());
+        let pin = self.replaces.clone().unwrap_or_else(|| root.pin());
         let newest = &chain.newest_under(&pin.into())?;
+        if self.replaces.is_some() {
+            check_replacement(&root, newest)?;
+        }
         let issued_at_s = newest
             .terms()
             .issued_at_s
@@ -81,6 +84,20 @@ impl KeySignArgs {
         });
         cli.printer.result(&json, || text)
     }
+}
+
+/// Checks that `root` can replace the root key of `newest`.
+fn check_replacement(root: &RootKey, newest: &Bundle) -> CliResult {
+    let problem = if root.pin() == newest.terms().pin() {
+        "--root is the key that --replaces names, so nothing would be replaced"
+    } else if root.incarnation() < newest.terms().incarnation {
+        // A restore takes such a key for a former one, and refuses it.
+        "the cluster was restored after the key in --root was made"
+    } else {
+        return Ok(());
+    };
+    let next_step = "make a new key with `epochctl key new-root`, and give the resources its pin";
+    Err(CliError::usage(problem, next_step))
 }
 
 fn next_keys(
@@ -148,7 +165,29 @@ fn remark_on_changes(before: &Bundle, after: &Bundle) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{NOW_S, bundle_key, first_bundle, key};
+    use crate::testing::{NOW_S, bundle_key, first_bundle, key, root};
+
+    #[test]
+    fn a_root_key_replaces_neither_itself_nor_the_key_of_a_later_restore() {
+        let first = first_bundle();
+        let refusal = |secret, newest: &Bundle| {
+            let checked = check_replacement(&root(secret), newest);
+            checked.err().map(|error| error.message)
+        };
+        assert_eq!(refusal(101, first.bundle()), None);
+        assert!(refusal(100, first.bundle()).unwrap().contains("nothing"));
+
+        let later = "018f4d1c-0000-7000-8000-000000000002".parse().unwrap();
+        let terms = epoch_core::FirstTerms {
+            issued_at_s: NOW_S,
+            lifetime_s: 86_400,
+            max_age_s: 600,
+        };
+        let restored = root(100).for_new_incarnation(later).unwrap();
+        let restored = restored.sign_first(terms, vec![bundle_key(1, 1, 0)]);
+        let refused = refusal(101, restored.unwrap().bundle());
+        assert!(refused.unwrap().contains("restored"));
+    }
 
     #[test]
     fn new_and_young_keys_sign_at_once_only_if_no_other_key_can() {
