@@ -18,9 +18,9 @@ use tokio::process::Command;
 
 use crate::manual::EXAMPLES;
 
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/interop");
+pub(crate) const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/interop");
 
-fn python(script: &str) -> Result<Command> {
+pub(crate) fn python(script: &str) -> Result<Command> {
     let mut python = Command::new(installed("python/venv/bin/python")?);
     python.args(["-B", script]).env("no_proxy", "127.0.0.1");
     Ok(python)

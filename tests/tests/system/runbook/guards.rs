@@ -1,16 +1,20 @@
 //! This file tests "Update every guard", with the guards that fetch no bundle by themselves.
 
 use std::fs;
+use std::process::Stdio;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::{Cluster, text};
 use epoch_tests::command_line::run;
 use epoch_tests::git_server::{GitServer, Repository, Transport};
 use epoch_tests::grants::JsonGrant;
 use epoch_tests::postgres::Postgres;
 use epoch_tests::shell::Shell;
+use epoch_tests::wait;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::{new_grant, replace_the_key, save};
+use crate::interop::{SCRIPTS, python};
 
 /// A PostgreSQL guard, a git hook, and a command with `--bundle FILE`. They guard the scopes under
 /// `new/`.
@@ -135,4 +139,25 @@ async fn each_guard_refuses_the_grants_from_before_a_restore_once_it_is_updated(
     assert_eq!(guards.accept(&restored, &new).await?, [true; 3]);
     shell.cluster.unharmed()?;
     restored.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs tools (python): run scripts/test system"]
+async fn a_jwt_library_drops_a_retired_key_when_its_cache_expires() -> Result<()> {
+    let mut shell = Shell::start(Cluster::init_single_as(&["--key-max-age=1s"])?).await?;
+    let old = new_grant(&shell).await?;
+    let mut resource = python(&format!("{SCRIPTS}/follow_jwks.py"))?
+        .args([&shell.http()?.jwks_url(), &old.certificate])
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    let mut lines = BufReader::new(resource.stdout.take().context("no output")?).lines();
+    let first = wait::bounded("the library verifies", lines.next_line()).await??;
+    assert_eq!(first.as_deref(), Some("accepted"));
+    ensure!(resource.try_wait()?.is_none());
+
+    replace_the_key(&shell).await?;
+    let status = wait::bounded("the library drops the key", resource.wait()).await??;
+    ensure!(status.success());
+    shell.cluster.unharmed()
 }

@@ -5,6 +5,7 @@ use epoch_tests::cluster::{Cluster, number};
 use epoch_tests::eventually;
 use epoch_tests::json_client::JsonClient;
 use epoch_tests::shell::Shell;
+use serde_json::{Value, json};
 
 use super::{becomes_healthy, finding};
 
@@ -21,7 +22,7 @@ async fn put(client: &JsonClient, scope: &str) -> Result<bool> {
     let session = client.open("worker", "1m").await?;
     let epoch = number(&client.acquire(scope, &session, 1).await?.ok()?, "epoch")?;
     let value = "AAAA".repeat(311);
-    let body = serde_json::json!({"session_id": session, "epoch": epoch, "value": value});
+    let body = json!({"session_id": session, "epoch": epoch, "value": value});
     let request = client.request("PUT", &format!("/v1/record?scope={scope}"))?;
     let response = client.send(request.json(&body)).await?;
     client.release(scope, &session, epoch).await?.ok()?;
@@ -31,8 +32,59 @@ async fn put(client: &JsonClient, scope: &str) -> Result<bool> {
     Ok(response.status == 200)
 }
 
+/// Runs a job that puts a record under an intent, and deletes the record. Returns whether the put
+/// was a replay.
+async fn job(client: &JsonClient, scope: &str, ttl: Option<&str>) -> Result<bool> {
+    let session = client.open("worker", "1m").await?;
+    let epoch = number(&client.acquire(scope, &session, 1).await?.ok()?, "epoch")?;
+    let call = async |method: &str, mut body: Value| {
+        (body["session_id"], body["epoch"]) = (json!(session), json!(epoch));
+        let request = client.request(method, &format!("/v1/record?scope={scope}"))?;
+        client.send(request.json(&body)).await?.ok()
+    };
+    let put = json!({"value": "AAAA", "intent_id": "send", "ttl": ttl});
+    let is_replay = call("PUT", put).await?["replayed"] == true;
+    call("DELETE", json!({})).await?;
+    client.release(scope, &session, epoch).await?.ok()?;
+    Ok(is_replay)
+}
+
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test slow"]
+    async fn a_ttl_keeps_old_intents_from_displacing_those_that_a_retry_needs() -> Result<()> {
+        let mut shell = start(&[]).await?;
+        let token = "permission token add worker --label only --out -";
+        let token = shell.table(token).await?;
+        let client = shell.http()?.with_token(Some(token.trim()));
+        let limit = "permission limits worker --record-bytes 4KiB";
+        shell.json(limit).await?;
+        // The room holds the intents of about 35 jobs.
+        let jobs = async |batch: i64, ttl| {
+            let mut replays = 0;
+            for number in 0..20 {
+                replays += u32::from(job(&client, &format!("jobs/{batch}/{number}"), ttl).await?);
+            }
+            anyhow::Ok(replays)
+        };
+        for batch in 1..=3 {
+            assert_eq!(jobs(batch, Some("30m")).await?, 0);
+            assert_eq!(jobs(batch, Some("30m")).await?, 20);
+            becomes_healthy(&shell).await?;
+            shell.cluster.bend(1, batch * HOUR_MS)?;
+            eventually!(!job(&client, &format!("jobs/{batch}/19"), Some("1s")).await?);
+        }
+
+        // This is the incident: without a lifetime, the intents fill the room, and some are lost.
+        for batch in 4..=6 {
+            assert_eq!(jobs(batch, None).await?, 0);
+        }
+        finding(&shell.cluster, 1, "record_intents_near_limit").await?;
+        assert_eq!(jobs(4, None).await?, 0);
+        shell.cluster.unharmed()
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test slow"]

@@ -3,11 +3,15 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use epoch_core::Scope;
+use epoch_guard::sqlite::SqliteGuard;
 use epoch_tests::cluster::text;
 use epoch_tests::command_line::run;
 use epoch_tests::folder;
 use epoch_tests::git_server::{GitServer, Transport};
+use epoch_tests::grants::JsonGrant;
+use epoch_tests::report::{Byline, Reports, pinned_guard};
 use epoch_tests::shell::Shell;
 use tokio::process::Command;
 
@@ -89,5 +93,42 @@ async fn a_restored_repository_refuses_the_replaced_holder_after_the_barrier() -
     };
     let commands = ["git push origin HEAD:main", "git advance"];
     restore_and_raise_the_fence(&shell, bare, commands, in_new_clone).await?;
+    shell.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
+async fn a_restored_sqlite_file_refuses_the_replaced_holder_after_the_barrier() -> Result<()> {
+    let mut shell = Shell::with_nodes(1).await?;
+    let (client, scope) = (shell.http()?, Scope::parse(SCOPE)?);
+    let (_trust, guard) =
+        pinned_guard(shell.cluster.library_client()?, shell.cluster.pin()?).await?;
+    let writes = |file: &mut Reports, grant: &JsonGrant| {
+        let byline = Byline("holder", grant.epoch);
+        file.write(&guard, &scope, &grant.certificate, byline)
+            .is_ok()
+    };
+    let path = |name| shell.cluster.path().join(name);
+    let restored = |name| {
+        fs::copy(path("backup"), path(name))?;
+        Reports::open(&path(name))
+    };
+    drop(Reports::create(&path("backup"))?);
+    let old = JsonGrant::acquire(&client, SCOPE).await?;
+    old.release(&client).await?;
+    JsonGrant::acquire(&client, SCOPE).await?;
+    // This is the incident: the restored file accepts the replaced holder.
+    ensure!(writes(&mut restored("incident")?, &old));
+
+    let mut file = restored("cured")?;
+    let revoked = shell.json(format!("revoke --free {SCOPE}")).await?;
+    file.barrier(&guard, &scope, text(&revoked, "certificate")?)?;
+    ensure!(!writes(&mut file, &old));
+    let refusals = SqliteGuard::refusals(&file.connection, 1)?;
+    assert_eq!(refusals[0].reason, "EPOCH_SUPERSEDED");
+    ensure!(writes(
+        &mut file,
+        &JsonGrant::acquire(&client, SCOPE).await?
+    ));
     shell.cluster.unharmed()
 }
