@@ -42,7 +42,7 @@ def test_a_cluster_that_is_not_there_is_named(scope: str) -> None:
         unused.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{unused.getsockname()[1]}"
         client = epochd.connect(address, deadline="200ms")
-        with client, pytest.raises(epochd.Unavailable, match=f"{address}.*check the endpoints"):
+        with client, pytest.raises(epochd.Unavailable, match=f"{address}.*; check .*nodes"):
             client.grant(scope).__enter__()
 
 
