@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import psycopg
@@ -138,12 +139,15 @@ def test_a_delivery_from_an_old_snapshot_disturbs_no_write(
     assert "may still trust" not in caplog.text
 
 
+@pytest.mark.parametrize(("seconds", "rounds"), [(1, 3), (6, 4), (120, 7)])
 def test_a_writer_that_always_rolls_back_makes_way_for_the_others(
-    guarded: Guarded, scope: str, monkeypatch: pytest.MonkeyPatch
+    guarded: Guarded, scope: str, monkeypatch: pytest.MonkeyPatch, seconds: int, rounds: int
 ) -> None:
-    monkeypatch.setattr("epochd._courier._PAUSE_SECONDS_UNDECIDED", 3600)
+    now = 0
+    monkeypatch.setattr("epochd._courier.time", SimpleNamespace(monotonic=lambda: now))
     with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:
-        for _ in range(3):
+        for _ in range(rounds):
+            now += seconds
             db.rollback()
             g.admit(db)
         with epochd.connect() as other, other.grant(f"{scope}/other") as h:  # noqa: SIM117

@@ -69,6 +69,8 @@ class _Delivery:
     repeat_at: float = 0
     #: The id of the transaction that has imported the chain.
     importer: str | None = None
+    #: How often the chain was imported since the guard was last found to have it.
+    imports: int = 0
     undecided_tries: int = 0
     was_reported: bool = False
 
@@ -102,16 +104,19 @@ class Courier:
             chain = whole
             outcome, transaction = await self._import(driver, chain)
         if outcome == "imported":
-            # If an earlier import was rolled back, keep the pause. Otherwise a writer that always
-            # rolls back would always be in the way of those that commit.
-            if delivery.importer is None:
-                delivery.repeat_at = 0
+            # The pause grows with each import that was rolled back, until it outlasts this writer's
+            # transactions. Otherwise such a writer would always be in the way of those that commit.
+            pause = _PAUSE_SECONDS_UNDECIDED * ((1 << delivery.imports) - 1)
+            delivery.repeat_at = time.monotonic() + min(pause, _PAUSE_SECONDS_DELIVERED)
             delivery.importer = transaction
+            delivery.imports += 1
             return chain
         if outcome == "known":
-            is_uncommitted = transaction is not None and transaction == delivery.importer
-            pause = 0 if is_uncommitted else _PAUSE_SECONDS_DELIVERED
-            delivery.repeat_at = time.monotonic() + pause
+            if transaction is not None and transaction == delivery.importer:
+                delivery.repeat_at = 0
+            else:
+                delivery.repeat_at = time.monotonic() + _PAUSE_SECONDS_DELIVERED
+                delivery.imports = 0
             return None
         if outcome.startswith(_UNDECIDED):
             delivery.undecided_tries += 1

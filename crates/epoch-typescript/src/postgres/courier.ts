@@ -56,6 +56,8 @@ interface Attempted {
   repeatAtMs: number;
   /** The id of the transaction that has imported the chain. */
   importer?: string;
+  /** How often the chain was imported since the guard was last found to have it. */
+  imports: number;
   undecidedTries: number;
   wasReported?: boolean;
 }
@@ -96,14 +98,16 @@ export class Courier {
       [outcome, transaction] = await this.#import(query, text);
     }
     if (outcome === 'imported') {
-      // If an earlier import was rolled back, keep the pause. Otherwise a writer that always rolls back would always be
-      // in the way of those that commit.
-      if (delivery.importer === undefined) delivery.repeatAtMs = -Infinity;
+      // The pause grows with each import that was rolled back, until it outlasts this writer's transactions. Otherwise
+      // such a writer would always be in the way of those that commit.
+      const pauseMs = PAUSE_MS_UNDECIDED * (2 ** delivery.imports++ - 1);
+      delivery.repeatAtMs = nowMs() + Math.min(pauseMs, PAUSE_MS_DELIVERED);
       delivery.importer = transaction;
       return text;
     }
     if (outcome === 'known') {
-      delivery.repeatAtMs = transaction === delivery.importer ? -Infinity : nowMs() + PAUSE_MS_DELIVERED;
+      if (transaction === delivery.importer) delivery.repeatAtMs = -Infinity;
+      else Object.assign(delivery, { repeatAtMs: nowMs() + PAUSE_MS_DELIVERED, imports: 0 });
       return undefined;
     }
     if (!UNDECIDED.test(outcome)) delivery.repeatAtMs = nowMs() + PAUSE_MS_REFUSED;
@@ -125,7 +129,7 @@ export class Courier {
     if (guards.size >= GUARDS_MAX) {
       for (const [key, { repeatAtMs }] of guards) if (repeatAtMs <= nowMs()) guards.delete(key);
     }
-    const delivery = { repeatAtMs: -Infinity, undecidedTries: 0 };
+    const delivery = { repeatAtMs: -Infinity, imports: 0, undecidedTries: 0 };
     guards.set(this.#key, delivery);
     return delivery;
   }
