@@ -66,10 +66,11 @@ impl Cluster for RemoteCluster {
     ) -> BoxFuture<'a, Result<Arc<Certificate>, VerifyError>> {
         Box::pin(async move {
             let verified = self.trust.verify(token, unix_ms()).await;
-            verified.map_err(|error| match error.needs_newer_keys() {
-                true => self.missing_trust().unwrap_or(error),
-                false => error,
-            })
+            // A gateway that is cut off cannot tell whether a restore has voided the old keys.
+            match self.trust.is_cut_off() {
+                true => Err(VerifyError::NoBundle),
+                false => verified,
+            }
         })
     }
 

@@ -107,8 +107,8 @@ impl RootArgs {
                  `--replace-root newer`."
             ),
             false => format!(
-                "This is not the backup's root key. A resource refuses every certificate unless it \
-                 has this pin: {pin}"
+                "This is not the backup's root key. A resource refuses the new certificates, and may \
+                 accept the old ones, until it has this pin: {pin}"
             ),
         };
         format!(
