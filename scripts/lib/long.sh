@@ -7,6 +7,8 @@ OPTIMISED_CRATES=(epochd-machine epochd-store epochd-simulation)
 NEED_EARLIER_RELEASE='(addresses|health|manual|ordinary_hosts|rolling)::.*optimised::'
 # The tests that start a worker with the Python package of LAST_RELEASE_COMMIT.
 NEED_LAST_WHEEL=' workflows::.*last_release'
+# The tests that start the programs of LAST_RELEASE_COMMIT.
+NEED_LAST_PROGRAMS=' manual::slow::.*last_release'
 # The Python package of this earlier release must keep writing while its guard is upgraded.
 PYTHON_CLIENT_COMMIT=e51b367
 
@@ -33,6 +35,10 @@ run_slow() {
         export EPOCHD_LAST_WHEEL=$target/$LAST_RELEASE_COMMIT/python
         logged "build of the Python package of $LAST_RELEASE_COMMIT" install_last_wheel || true
     fi
+    if [[ -z ${EPOCHD_LAST_PROGRAMS:-} ]] && has_tests "$NEED_LAST_PROGRAMS"; then
+        export EPOCHD_LAST_PROGRAMS=$target/$LAST_RELEASE_COMMIT/target/debug
+        logged "build of $LAST_RELEASE_COMMIT" build_last_programs || true
+    fi
     run_on_both_builds slow 'not test(optimised::)'
     has_tests 'optimised::' || return 0
     [[ -n ${EPOCHD_BIN:-} && -n ${EPOCHCTL_BIN:-} ]] ||
@@ -48,6 +54,11 @@ run_slow() {
 build_earlier_release() {
     export_commit "$ROLLING_UPGRADE_COMMIT"
     cd "$target/$ROLLING_UPGRADE_COMMIT" && CARGO_TARGET_DIR=target cargo build --release --locked -p epochd
+}
+
+build_last_programs() {
+    export_commit "$LAST_RELEASE_COMMIT"
+    cd "$target/$LAST_RELEASE_COMMIT" && CARGO_TARGET_DIR=target cargo build --locked "${PROGRAMS[@]/#/--package=}"
 }
 
 install_last_wheel() {

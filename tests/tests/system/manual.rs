@@ -217,6 +217,8 @@ mod slow {
         the_addresses_page_runs_as_printed: "operate/addresses.md" in Empty;
         #[ignore = "needs tools (shell, python, postgres): run scripts/test slow"]
         the_root_key_page_shuts_the_old_key_out: "operate/root-key.md" in RootKey;
+        #[ignore = "needs tools (shell, python, postgres): run scripts/test slow"]
+        the_root_key_page_serves_a_cluster_of_the_last_release: "operate/root-key.md" in ReleasedRootKey;
     }
 }
 

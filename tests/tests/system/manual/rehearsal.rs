@@ -7,6 +7,8 @@ use super::page::ManualPage;
 
 pub(super) const RUNBOOK: &str = include_str!("rehearsal.sh");
 pub(super) const ROOT_KEY: &str = include_str!("root_key.sh");
+pub(super) const ROOT_KEY_CASES: &str = include_str!("root_key_cases.sh");
+pub(super) const ROOT_KEY_RELEASE: &str = include_str!("root_key_release.sh");
 
 /// The prefix of a placeholder line in the script, which is replaced by the page's next `sh` block.
 /// The rest of the line must match the start of that block.

@@ -1,8 +1,9 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2034,SC2153 # The page reads DATABASE and REPOSITORY, and sets PIN and PINS.
-# Rehearses operate/root-key.md on three nodes with permissions, while a worker writes to PostgreSQL, a
-# gateway, a git hook and a resource with PyJWT. A thief restores a rival cluster with each old key.
-# rehearsal.rs replaces each PAGE line with the page's next `sh` block.
+# The steps of a rehearsal of operate/root-key.md, on three nodes with permissions, while a worker writes to
+# PostgreSQL, a gateway, a git hook and a resource with PyJWT. A thief restores a rival cluster with each old key.
+# rehearsal.rs replaces each PAGE line with the page's next `sh` block, and appends root_key_cases.sh or
+# root_key_release.sh.
 
 make_key() {
     OLD_PIN=${ALL_PINS##*,}
@@ -44,15 +45,24 @@ refused() {
     fi
 }
 
+start_node() {
+    epochd serve --data-dir "cluster/node$1" 2>>nodes.log &
+    NODE_PIDS[$1]=$!
+}
+await_nodes() { for endpoint in ${EPOCHCTL_ENDPOINTS//,/ }; do await curl -f "http://$endpoint/readyz"; done; }
 start_nodes() {
-    NODE_PIDS=()
-    for n in 1 2 3; do
-        epochd serve --data-dir "cluster/node$n" 2>>nodes.log &
-        NODE_PIDS+=($!)
-    done
-    for endpoint in ${EPOCHCTL_ENDPOINTS//,/ }; do await curl -f "http://$endpoint/readyz"; done
+    for n in 1 2 3; do start_node $n; done
+    await_nodes
 }
 
+# start_gateway PINS
+start_gateway() {
+    write_settings "$1"
+    epoch-gateway --config gateway.toml --listen 127.0.0.1:7680 --upstream http://127.0.0.1:8025 --ledger ledger.db \
+        --path '/jobs/{id}' --scope 'jobs/{id}' 2>>gateway.log &
+    GATEWAY_PID=$!
+    await curl -f http://127.0.0.1:7680/.epoch/readyz
+}
 write_settings() { printf 'pin = "%s"\n' "$1" >gateway.toml; }
 reloads() { grep -c 'the settings are reloaded' gateway.log || true; }
 has_reloaded() { (($(reloads) > $1)); }
@@ -133,17 +143,23 @@ import_thiefs_chain() {
 }
 push_as_thief() { EPOCHCTL_ENDPOINTS=$RIVAL write_git "$1" thief.jwt; }
 
-old_key_is_shut_out() {
+thief_cannot_write() {
     steal thief
-    refused 'another root key' import_thiefs_chain
+    refused 'not from the pinned cluster' import_thiefs_chain
     refused 'CERTIFICATE_INVALID' write_postgres thief thief.jwt
     refused 'CERTIFICATE_INVALID' write_gateway thief thief.jwt
     refused 'CERTIFICATE_INVALID' push_as_thief thief
     refused 'Unable to find a signing key' write_jwt thief thief.jwt
     stop_rival
+}
+
+old_key_is_shut_out() {
+    thief_cannot_write
     epochctl key bundle >current.json
     refused 'has another root key' epochctl key sign current.json --root old-root-key.json
     refused 'has another root key' epochctl key sign thief-chain.json --root new-root-key.json --replaces "$PIN"
+    # The tool signs only for the incarnation that the key's file records, but a thief can edit that.
+    jq --argjson now "$(jq .incarnation new-root-key.json)" '.incarnation = $now' old-root-key.json >stolen.json
     epochctl key sign current.json --root stolen.json --replaces "$PIN" >takeover.jwt
     refused 'no token' env -u EPOCHCTL_TOKEN_FILE epochctl key submit @takeover.jwt
     refused PERMISSION_DENIED epochctl key submit @takeover.jwt --token-file worker.token
@@ -206,87 +222,31 @@ end_case() {
     older_backup_restores
 }
 
-epochd init --out cluster --operator ops --node 1=127.0.0.1:7600,127.0.0.1:7610,127.0.0.1:7620 \
-    --node 2=127.0.0.1:7601,127.0.0.1:7611,127.0.0.1:7621 --node 3=127.0.0.1:7602,127.0.0.1:7612,127.0.0.1:7622
-mv cluster/operator.token .
-mv cluster/root-key.json new-root-key.json
-export EPOCHCTL_TOKEN_FILE=$PWD/operator.token GIT_{AUTHOR,COMMITTER}_{NAME=worker,EMAIL=worker@example.com}
-start_nodes
-epochctl permission grant ops --prefix jobs/ --verbs acquire
-epochctl permission grant worker --prefix jobs/ --verbs acquire,read
-epochctl permission token add worker --label first --out worker.token
-ALL_PINS=$(epochctl key pin --root new-root-key.json)
-CLUSTER_ID=$(cut -d : -f 2 <<<"$ALL_PINS")
+history_verifies() {
+    export_history
+    epochctl history verify "${ARCHIVES[@]}" --pin "$ALL_PINS" --bundle <(epochctl key bundle)
+    refused 'root key' epochctl history verify "${ARCHIVES[@]}" --pin "$PIN"
+}
 
-psql $DATABASE -qc 'CREATE ROLE app LOGIN'
-epochctl guard install --database $DATABASE --writer app --pin "$ALL_PINS"
-psql $DATABASE -qc "CREATE TABLE job (id text); GRANT ALL ON job TO app; SELECT epoch_guard.protect('job', 'jobs/{id}')"
-git init -q --bare -b main $REPOSITORY
-epochctl guard git $REPOSITORY --pin "$ALL_PINS" --branch '*=jobs/*'
-python "$EXAMPLES/mail_api.py" 127.0.0.1:8025 2>/dev/null &
-write_settings "$ALL_PINS"
-epoch-gateway --config gateway.toml --listen 127.0.0.1:7680 --upstream http://127.0.0.1:8025 --ledger ledger.db \
-    --path '/jobs/{id}' --scope 'jobs/{id}' 2>gateway.log &
-GATEWAY_PID=$!
-await curl -f http://127.0.0.1:8025
-await curl -f http://127.0.0.1:7680/.epoch/readyz
+set_up() {
+    epochd init --out cluster --operator ops --node 1=127.0.0.1:7600,127.0.0.1:7610,127.0.0.1:7620 \
+        --node 2=127.0.0.1:7601,127.0.0.1:7611,127.0.0.1:7621 --node 3=127.0.0.1:7602,127.0.0.1:7612,127.0.0.1:7622
+    mv cluster/operator.token .
+    mv cluster/root-key.json new-root-key.json
+    export EPOCHCTL_TOKEN_FILE=$PWD/operator.token GIT_{AUTHOR,COMMITTER}_{NAME=worker,EMAIL=worker@example.com}
+    start_nodes
+    epochctl permission grant ops --prefix jobs/ --verbs acquire
+    epochctl permission grant worker --prefix jobs/ --verbs acquire,read
+    epochctl permission token add worker --label first --out worker.token
+    ALL_PINS=$(epochctl key pin --root new-root-key.json)
+    CLUSTER_ID=$(cut -d : -f 2 <<<"$ALL_PINS")
 
-begin_case 'a planned change'
-start_load
-make_key
-give_both_pins
-# A forgotten job with the old pin does not drop the new one.
-epochctl guard install --database $DATABASE --pin "$ALL_PINS"
-epochctl guard git $REPOSITORY --pin "$ALL_PINS"
-let_load_work
-change_key
-let_load_work
-# The load's pushes have brought the hook the new bundle.
-epochctl guard git $REPOSITORY -o json | jq -e --arg pin "${PINS#*,}" '.pins == $pin'
-drop_old_pin
-let_load_work
-stop_load
-load_was_never_refused
-end_case
-
-# Here the resources get the new pin only after the change, as older guards do.
-begin_case 'the key is lost'
-start_load
-make_key
-change_key
-let_load_work
-epochctl guard status --database $DATABASE | grep 'has no pin for'
-drop_old_pin
-let_load_work
-stop_load
-load_was_never_refused
-end_case
-
-begin_case 'the key has leaked, and the thief has reached the guards'
-start_load
-steal taken
-import_thiefs_chain
-write_postgres taken thief.jwt
-push_as_thief taken
-epochctl guard status --database $DATABASE | grep 'someone else has the root key'
-stop_rival
-make_key
-change_key
-drop_old_pin
-let_load_work
-stop_load
-[[ $(tail -n 1 load.results) == written ]]
-end_case
-
-begin_case 'the key is lost together with the cluster'
-rm new-root-key.json
-refused 'replace-root create' make_folders
-restore epochd restore last.backup --root-key new-root-key.json --replace-root create --out restored
-drop_old_pin
-work report holder.jwt
-late_write_is_refused INCARNATION_VOID
-old_key_is_shut_out
-
-export_history
-epochctl history verify "${ARCHIVES[@]}" --pin "$ALL_PINS" --bundle <(epochctl key bundle)
-refused 'root key' epochctl history verify "${ARCHIVES[@]}" --pin "$PIN"
+    psql $DATABASE -qc 'CREATE ROLE app LOGIN'
+    epochctl guard install --database $DATABASE --writer app --pin "$ALL_PINS"
+    psql $DATABASE -qc "CREATE TABLE job (id text); GRANT ALL ON job TO app; SELECT epoch_guard.protect('job', 'jobs/{id}')"
+    git init -q --bare -b main $REPOSITORY
+    epochctl guard git $REPOSITORY --pin "$ALL_PINS" --branch '*=jobs/*'
+    python "$EXAMPLES/mail_api.py" 127.0.0.1:8025 2>/dev/null &
+    await curl -f http://127.0.0.1:8025
+    start_gateway "$ALL_PINS"
+}

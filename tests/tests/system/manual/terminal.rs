@@ -34,8 +34,10 @@ pub(super) enum PageFolder {
     Empty,
     /// An empty folder, in which `rehearsal.sh` starts nodes and causes the runbook's faults.
     Rehearsal,
-    /// An empty folder and a new PostgreSQL server, for `root_key.sh`.
+    /// An empty folder and a new PostgreSQL server, for `root_key_cases.sh`.
     RootKey,
+    /// Like `RootKey`, for `root_key_release.sh`, which begins with the last release's programs.
+    ReleasedRootKey,
 }
 
 const START_DEV: &str = "epochd dev 2>dev.log &
@@ -58,24 +60,30 @@ pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()
     if matches!(folder, PageFolder::Python) {
         crate::python::lay_out(&outside.path().join("epochd"))?;
     }
-    if matches!(folder, PageFolder::Python | PageFolder::RootKey) {
+    let is_root_key = matches!(folder, PageFolder::RootKey | PageFolder::ReleasedRootKey);
+    if is_root_key || matches!(folder, PageFolder::Python) {
         let (venv, package) = (installed("python/venv/bin")?, outside.path());
         let gateway = binary("epoch-gateway")?.with_file_name("");
         commands += &format!("export PATH={venv:?}:{gateway:?}:$PATH PYTHONPATH={package:?}\n");
     }
+    if is_root_key {
+        commands += &format!("EXAMPLES={EXAMPLES:?}\n");
+        commands += &rehearsal::script_with(rehearsal::ROOT_KEY, page)?;
+    }
     match folder {
         PageFolder::Rehearsal => commands += &rehearsal::script_with(rehearsal::RUNBOOK, page)?,
-        PageFolder::RootKey => {
-            commands += &format!("EXAMPLES={EXAMPLES:?}\n");
-            commands += &rehearsal::script_with(rehearsal::ROOT_KEY, page)?;
+        PageFolder::RootKey => commands += rehearsal::ROOT_KEY_CASES,
+        PageFolder::ReleasedRootKey => {
+            let advice = "EPOCHD_LAST_PROGRAMS is not set: run scripts/test slow";
+            let programs = std::env::var("EPOCHD_LAST_PROGRAMS").context(advice)?;
+            commands += &format!("RELEASE={programs:?}\n{}", rehearsal::ROOT_KEY_RELEASE);
         }
         _ => commands.extend(page.blocks("sh")),
     }
-    let postgres = match folder {
-        PageFolder::Database | PageFolder::RootKey => Some(database().await?),
-        PageFolder::Checkout | PageFolder::Python | PageFolder::Empty | PageFolder::Rehearsal => {
-            None
-        }
+    let postgres = if is_root_key || matches!(folder, PageFolder::Database) {
+        Some(database().await?)
+    } else {
+        None
     };
     if let Some(postgres) = &postgres {
         commands = commands.replace(":5432/", &format!(":{}/", postgres.port()));
