@@ -43,6 +43,15 @@ async fn roll_a_majority_back() -> Result<(Shell, u64)> {
     take(&shell.http()?, "later", 10).await?;
     shell.cluster.agreed().await?;
     let (term, _) = shell.cluster.leadership(3).await?;
+    // A node saves what it knows of its peers once a second.
+    let peers_file = shell.cluster.folder(3).join("peers.json");
+    let saved_term = |id: &str| {
+        let text = fs::read_to_string(&peers_file)?;
+        let mut documents = serde_json::Deserializer::from_str(&text).into_iter();
+        let saved: serde_json::Value = documents.next().transpose()?.unwrap_or_default();
+        anyhow::Ok(saved["peers"][id]["position"]["last"]["leader_id"]["term"].as_u64())
+    };
+    eventually!(saved_term("1")? == Some(term) && saved_term("2")? == Some(term));
     for id in [3, 1, 2] {
         shell.cluster.terminate(id).await?;
     }
