@@ -18,6 +18,8 @@ use super::{BYSTANDERS, Rig, for_each, is_over_limit};
 
 const SESSIONS: u64 = 1_000_000;
 const GRANTS: u64 = 8_000_000;
+/// The limit of a principal that is alone: half of the cluster's.
+const TASKS: u64 = 2_000_000;
 const SCOPES_PER_CALL: u64 = 64;
 const LOCK_DELAY: Duration = Duration::from_hours(24);
 
@@ -89,6 +91,30 @@ mod optimised {
         rig.change_leader().await?;
         rig.until("epochd_sessions", BYSTANDERS).await?;
         rig.passed("they have ended").await?;
+        rig.change_leader_and_restart().await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test slow"]
+    async fn retried_tasks_of_one_principal() -> Result<()> {
+        let mut rig = Rig::start().await?;
+        let client = &rig.client.clone();
+        let open = async |number: u64, attempt| {
+            let request = OpenRequest {
+                holder: "tenant".to_owned(),
+                ttl: Some(Duration::from_secs(1).try_into()?),
+                task: Some(format!("{number:064}")),
+                attempt: Some(attempt),
+                ..OpenRequest::default()
+            };
+            anyhow::Ok(client.open(request).await?)
+        };
+        for_each(TASKS, 512, async |number| open(number, 2).await).await?;
+        rig.until("epochd_tasks_remembered", TASKS).await?;
+        rig.passed("2,000,000 tasks are remembered").await?;
+        is_over_limit(open(TASKS, 2).await)?;
+        open(TASKS, 1).await?;
+        ensure!(open(0, 1).await.is_err(), "the oldest task is forgotten");
         rig.change_leader_and_restart().await
     }
 
