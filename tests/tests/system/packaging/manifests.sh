@@ -40,15 +40,30 @@ runs_binary_of "$old_binaries"
 ctl permission grant ops --prefix kept --verbs acquire,read
 write_data
 
-step "the Job gives the pods the new image, and the data stays"
-export IMAGE=epochd:new REPOSITORY=epochd
+step "these nodes cannot say whether one may stop, so the Job stops none, and the pods are deleted by hand"
 cp "$checkout/crates/epochd/packaging/kubernetes.yaml" .
 follow 'Run epochctl' 2
-follow "$SECTION" 1
+kubectl create secret generic -n epochd epochd-operator --from-file=cluster/operator.token
+sed "s|image: epochd|image: epochd:new|" kubernetes.yaml | kubectl apply -f -
+refused 'does not report the state' job restart --wait 30s
+kubectl delete secret -n epochd epochd-operator
+runs_binary_of "$old_binaries"
+for ordinal in 2 1 0; do
+    kubectl delete -n epochd pod/epochd-$ordinal
+    await kubectl wait -n epochd pod/epochd-{0,1,2} --for=condition=Ready
+done
 runs_binary_of "$binaries"
 check_data
+
+step "the Job gives the pods the next image, and the data stays"
+export IMAGE=epochd:next REPOSITORY=epochd
+ln -s new bundles/next
+: >exits
+follow "$SECTION" 1
+has pods '[.items[].spec.containers[] | select(.name == "epochd").image] | unique[]' $IMAGE
+check_data
 # Each node was stopped once, and exited with 0.
-same "$(grep -- '-epochd ' exits | paste -sd ,)" 'epochd-2-epochd 0,epochd-1-epochd 0,epochd-0-epochd 0'
+same "$(grep -- '-epochd ' exits | sort | paste -sd ,)" 'epochd-0-epochd 0,epochd-1-epochd 0,epochd-2-epochd 0'
 
 step "a pod that lost its volume waits, and the budget protects the other two"
 await has pdb/epochd .status.disruptionsAllowed 1
