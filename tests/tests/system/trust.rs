@@ -284,7 +284,11 @@ async fn a_lost_key_is_no_signer_while_its_successor_ages() -> Result<()> {
     for id in [2, 3] {
         fs::remove_dir_all(cluster.folder(id).join("keys"))?;
     }
-    cluster.start_all().await?;
+    for id in cluster.ids() {
+        cluster.start_node(id)?;
+    }
+    // Only the sole signer becomes ready.
+    cluster.ready(1).await?;
     until_key_findings(&cluster, &["key_missing"; 2]).await?;
     for id in [2, 3] {
         add_offered_key(&cluster, id).await?;
