@@ -100,14 +100,20 @@ export class Courier {
     if (outcome === 'imported') {
       // The pause grows with each import that was rolled back, until it outlasts this writer's transactions. Otherwise
       // such a writer would always be in the way of those that commit.
-      const pauseMs = PAUSE_MS_UNDECIDED * (2 ** delivery.imports++ - 1);
+      const pauseMs = PAUSE_MS_UNDECIDED * (2 ** delivery.imports - 1);
+      delivery.imports += 1;
       delivery.repeatAtMs = nowMs() + Math.min(pauseMs, PAUSE_MS_DELIVERED);
       delivery.importer = transaction;
       return text;
     }
     if (outcome === 'known') {
-      if (transaction === delivery.importer) delivery.repeatAtMs = -Infinity;
-      else Object.assign(delivery, { repeatAtMs: nowMs() + PAUSE_MS_DELIVERED, imports: 0 });
+      if (transaction === delivery.importer) {
+        // The importing transaction sees its own import, and may still roll back.
+        delivery.repeatAtMs = -Infinity;
+      } else {
+        delivery.repeatAtMs = nowMs() + PAUSE_MS_DELIVERED;
+        delivery.imports = 0;
+      }
       return undefined;
     }
     if (!UNDECIDED.test(outcome)) delivery.repeatAtMs = nowMs() + PAUSE_MS_REFUSED;
