@@ -218,6 +218,26 @@ async fn grants_resume_once_one_node_can_sign_and_only_that_node_is_ready() -> R
     cluster.unharmed()
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test system"]
+async fn two_nodes_that_cannot_replace_their_lost_keys_do_not_count_on_each_other() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    for id in [2, 3] {
+        // As on a volume that was not mounted, the keys are gone, and no new key can be stored.
+        let keys = cluster.folder(id).join("keys");
+        fs::remove_dir_all(&keys)?;
+        std::os::unix::fs::symlink("unmounted/keys", keys)?;
+    }
+    for id in cluster.ids() {
+        cluster.start_node(id)?;
+    }
+    cluster.ready(1).await?;
+    for id in [2, 3] {
+        eventually!(cluster.client(id)?.cluster().await?["not_ready"] == AWAITS_SIGNING_KEY);
+    }
+    cluster.unharmed()
+}
+
 /// Waits until every node's findings about keys have exactly the `expected` kinds.
 async fn until_key_findings(cluster: &Cluster, expected: &[&str]) -> Result<()> {
     for node in cluster.clients() {

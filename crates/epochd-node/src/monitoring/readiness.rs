@@ -131,9 +131,15 @@ impl Node {
         drop(state);
         let is_other_voter =
             |node| node != self.id && members.get(&node).is_some_and(|member| member.voter);
-        let keys = self.mark_lost_keys(&keys).into_iter();
-        let signers =
-            keys.filter(|key| key.status == KeyStatus::Signing && is_other_voter(key.node));
+        // The state shows a lost key only once its node has offered a new one. The node's own report
+        // comes earlier, and also if the node cannot store a key.
+        let may_sign = |node| {
+            let report = self.consensus.key_report(node);
+            report.is_none_or(|report| report.signs)
+        };
+        let signers = keys.iter().filter(|key| {
+            key.status == KeyStatus::Signing && is_other_voter(key.node) && may_sign(key.node)
+        });
         match signers.count() {
             0 | 1 => Err(Unready::AwaitsKey),
             _ => Ok(()),
