@@ -220,7 +220,7 @@ async fn grants_resume_once_one_node_can_sign_and_only_that_node_is_ready() -> R
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test system"]
-async fn two_nodes_that_cannot_replace_their_lost_keys_do_not_count_on_each_other() -> Result<()> {
+async fn a_lost_key_is_no_signer_while_its_node_cannot_store_another() -> Result<()> {
     let mut cluster = Cluster::init()?;
     for id in [2, 3] {
         // As on a volume that was not mounted, the keys are gone, and no new key can be stored.
@@ -235,6 +235,19 @@ async fn two_nodes_that_cannot_replace_their_lost_keys_do_not_count_on_each_othe
     for id in [2, 3] {
         eventually!(cluster.client(id)?.cluster().await?["not_ready"] == AWAITS_SIGNING_KEY);
     }
+    until_key_findings(&cluster, &["keys_unwritable"; 2]).await?;
+    the_only_signer_is_kept(&mut cluster).await
+}
+
+/// Checks that node 1 can neither lose its key nor be removed, and that it still signs.
+async fn the_only_signer_is_kept(cluster: &mut Cluster) -> Result<()> {
+    let retired = cluster.epochctl(&["key", "retire", "--node", "1"]).await?;
+    retired.exits(1, &["no node could sign"])?;
+    let removed = cluster.epochctl(&["member", "remove", "1"]).await?;
+    removed.exits(6, &["no node could sign"])?;
+    let client = cluster.library_client()?;
+    assert_eq!(keys(&client, "signing").await?.len(), 1);
+    JsonGrant::acquire(cluster.client(1)?, "scope").await?;
     cluster.unharmed()
 }
 
@@ -315,13 +328,7 @@ async fn a_lost_key_is_no_signer_while_its_successor_ages() -> Result<()> {
     }
     let client = cluster.library_client()?;
     assert_eq!(keys(&client, "aging").await?.len(), 2);
-    assert_eq!(keys(&client, "signing").await?.len(), 1);
-    let retired = cluster.epochctl(&["key", "retire", "--node", "1"]).await?;
-    retired.exits(1, &["no node could sign"])?;
-    let removed = cluster.epochctl(&["member", "remove", "1"]).await?;
-    removed.exits(6, &["no node could sign"])?;
-    JsonGrant::acquire(cluster.client(1)?, "scope").await?;
-    cluster.unharmed()
+    the_only_signer_is_kept(&mut cluster).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

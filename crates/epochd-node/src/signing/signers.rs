@@ -1,9 +1,10 @@
 //! This file determines which keys can really sign certificates.
 //!
 //! If a node has lost its key, the root key can add a new one for it. The state then looks as it
-//! does after an ordinary rotation: the old key seems to sign until the new key is old enough. Only
-//! the node's own report shows that the old key is lost. Without that report, an operator could
-//! retire or remove the last key that really signs.
+//! does after an ordinary rotation: the old key seems to sign until the new key is old enough. The
+//! old key also seems to sign while its node cannot store a new one. Only the node's own report
+//! shows that the old key is lost. Without that report, an operator could retire or remove the last
+//! key that really signs.
 
 use epochd_machine::{KeyStatus, SigningKeyInfo};
 
@@ -36,13 +37,18 @@ impl Node {
     /// Whether a key that should sign has been lost by its node. `None` if only that node can tell,
     /// and it has not reported yet.
     fn is_lost(&self, key: &SigningKeyInfo, all: &[SigningKeyInfo]) -> Option<bool> {
-        // A node's report that it cannot sign proves a lost key only if a newer key is waiting to
-        // take over. Otherwise the key may simply have begun to sign since that report.
-        let is_successor =
-            |next: &SigningKeyInfo| next.node == key.node && next.status == KeyStatus::Aging;
-        if key.status != KeyStatus::Signing || !all.iter().any(is_successor) {
+        if key.status != KeyStatus::Signing {
             return Some(false);
         }
-        Some(!self.consensus.key_report(key.node)?.signs)
+        // A node's report that it cannot sign proves a lost key only if a newer key is waiting to
+        // take over, or if the node fails to store one. Otherwise the key may simply have begun to
+        // sign since that report.
+        let report = self.consensus.key_report(key.node);
+        let is_successor =
+            |next: &SigningKeyInfo| next.node == key.node && next.status == KeyStatus::Aging;
+        if all.iter().any(is_successor) {
+            return Some(!report?.signs);
+        }
+        Some(report.is_some_and(|report| report.is_unwritable && !report.signs))
     }
 }
