@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     # Some tools come from Debian, and the packages' tests boot containers of their own.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --volume /var/tmp
     timeout-minutes: 300
     steps:

@@ -9,12 +9,11 @@ use_tools() {
     for tool; do
         # Resolve links, because PostgreSQL's user may have no access to the build folder.
         folder=$(realpath "$tools/$tool")
-        # The Node.js of mcp-conformance must not replace the one that the other tests use.
-        [[ $tool == mcp-conformance ]] || PATH=$folder/bin:$PATH
+        PATH=$folder/bin:$PATH
         case $tool in
         postgres*) export EPOCHD_POSTGRES_BIN=${EPOCHD_POSTGRES_BIN:-$folder/env/bin} ;;
         s3) export EPOCHD_STORES_BIN=${EPOCHD_STORES_BIN:-$folder/bin} ;;
-        node) PATH=$tools/nodejs/bin:$PATH ;;
+        node | mcp-conformance) PATH=$tools/nodejs/bin:$PATH ;;
         go) export GOPATH=$folder/root/usr/share/gocode ;;
         esac
     done

@@ -12,5 +12,6 @@ if [[ ! -d $(rustc --print target-libdir --target $PLATFORM) ]]; then
 fi
 
 export "CC_${PLATFORM//-/_}=true" "AR_${PLATFORM//-/_}=true"
-cargo clippy --locked --keep-going --target $PLATFORM --target-dir "$target/macos" \
+# The Rust of the tool rust-macos is older than the workspace asks for.
+cargo clippy --locked --keep-going --ignore-rust-version --target $PLATFORM --target-dir "$target/macos" \
     "${PROGRAMS[@]/#/--package=}" --package epoch-python -- -D warnings

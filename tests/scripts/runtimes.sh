@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs workers of the npm package in recent versions of Node.js, Bun and Deno.
+# Runs workers of the npm package in recent versions of Bun and Deno.
 set -euo pipefail
 source "$(dirname "$0")/../../scripts/lib/common.sh"
 source "$checkout/scripts/lib/tools.sh"
@@ -8,9 +8,8 @@ bin=$tools/runtimes/node_modules/.bin
 tests=crates/epoch-typescript/scripts/test.js
 export DO_NOT_TRACK=1 DENO_NO_UPDATE_CHECK=1
 
-for runtime in node bun 'deno run --allow-all'; do
+for runtime in bun 'deno run --allow-all'; do
     "$bin/${runtime%% *}" --version
     EPOCHD_TEST_RUNTIME=$bin/$runtime EPOCHD_LONG=1 \
         node "$tests" test/packed test/core/processes test/postgres/story
 done
-"$bin/node" "$tests"

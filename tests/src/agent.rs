@@ -22,7 +22,6 @@ pub fn line(name: &str, fields: &Value) -> String {
 }
 
 /// Reports a step, in the agent's process.
-#[expect(clippy::print_stdout, reason = "the steps are an agent's output")]
 pub fn report_step(name: &str, fields: &Value) {
     println!("{}", line(name, fields));
 }

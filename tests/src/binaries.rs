@@ -34,9 +34,11 @@ fn find(name: &str, built: &OnceLock<Result<(), String>>, targets: &str) -> Resu
     }
     let mut folder = env::current_exe().context("finding the running executable")?;
     folder.pop();
-    // Cargo puts tests into `deps`, and programs one folder up.
-    if folder.ends_with("deps") {
-        folder.pop();
+    // Cargo puts programs into the profile's folder, and tests into its `build/PACKAGE/HASH/out`.
+    if folder.ends_with("out")
+        && let Some(profile) = folder.ancestors().nth(4)
+    {
+        folder = profile.to_owned();
         // `scripts/test` sets this variable after it has built everything.
         if env::var_os("EPOCHD_TEST_IS_BUILT").is_none() {
             let build = || build(&folder, targets).map_err(|error| format!("{error:#}"));

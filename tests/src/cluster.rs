@@ -124,7 +124,6 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    #[expect(clippy::print_stderr, reason = "a failure must show where to look")]
     fn drop(&mut self) {
         if !self.passed {
             self.keep_folder();

@@ -26,7 +26,6 @@ use crate::report::{Byline, Reports, pinned_guard};
 const TTL: &str = "4s";
 
 /// Prints an event, with the time since the first one.
-#[expect(clippy::print_stdout, reason = "the narration is the demo's output")]
 fn narrate(event: impl Display) {
     static START: LazyLock<Duration> = LazyLock::new(boot);
     println!("{:4.1} s  {event}", since(*START).as_secs_f64());

@@ -10,7 +10,6 @@ use crate::setting::setting;
 
 /// Returns the random generator number `stream`, derived from this process's seed. That seed is
 /// `EPOCH_SEED` if set, and otherwise random. The first call prints the seed.
-#[expect(clippy::print_stderr, reason = "a failure must show its seed")]
 pub fn rng(stream: u64) -> Result<StdRng> {
     static SEED: OnceLock<u64> = OnceLock::new();
     let chosen = setting("EPOCH_SEED", rand::random())?;

@@ -13,4 +13,4 @@ runs:
         python-version: "3.11"
     - uses: actions/setup-node@v5
       with:
-        node-version: 20
+        node-version: 26

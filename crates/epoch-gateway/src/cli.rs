@@ -44,7 +44,6 @@ enum Command {
 }
 
 /// Runs the program. `version` is the text for `--version`.
-#[must_use]
 pub fn run(version: &'static str) -> ExitCode {
     let matches = Cli::command().version(version).try_get_matches();
     let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));

@@ -25,5 +25,8 @@ pub mod procfs;
 pub mod proxy;
 pub mod wait;
 
+// Only the program `launch-postgres` uses clap, and cargo does not look at it when it builds tests.
+use clap as _;
+
 pub use cluster::LocalCluster;
 pub use command::{launched, stdout_of};

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { fileURLToPath, URL } from 'node:url';
 
 export const PACKAGE = fileURLToPath(new URL('..', import.meta.url));
-const SETTINGS = { absWorkingDir: PACKAGE, platform: 'node', target: 'node20', format: 'esm' };
+const SETTINGS = { absWorkingDir: PACKAGE, platform: 'node', target: 'node26', format: 'esm' };
 
 /** Compiles each file of one of the package's folders. */
 export function compileFolder(esbuild, folder, outdir, sourcemap = false) {

@@ -9,6 +9,7 @@ import { type BarrierTarget, RAISE_BARRIER } from './lease.js';
 import type { GrantOptions } from './options.js';
 import { advance, type Database } from './postgres/index.js';
 import { onAbort } from './signals.js';
+import { hasProperty } from './values.js';
 
 /**
  * How long `acquire` waits for a scope to be released. It waits when an earlier block in this process is still
@@ -70,7 +71,7 @@ async function untilEarlierBlocksEnd(hold: Hold): Promise<void> {
 
 async function raiseBarriers(hold: Hold, barriers: readonly object[]): Promise<void> {
   for (const target of barriers) {
-    const isDatabase = !(RAISE_BARRIER in Object(target));
+    const isDatabase = !hasProperty(target, RAISE_BARRIER);
     await (isDatabase ? advance(hold, target as Database) : (target as BarrierTarget)[RAISE_BARRIER](hold));
     hold.progress();
     hold.signal.throwIfAborted();

@@ -110,3 +110,8 @@ export function isGenerator(work: unknown): boolean {
 export function kindOf(value: unknown): string {
   return value === null ? 'null' : typeof value;
 }
+
+/** Like the operator `in`, but accepts any value. */
+export function hasProperty(value: unknown, key: PropertyKey): boolean {
+  return key in (Object(value) as object);
+}

@@ -105,7 +105,7 @@ impl Row {
         } else {
             rival.name()
         };
-        Some(winner).filter(|_| !overlap)
+        (!overlap).then_some(winner)
     }
 }
 

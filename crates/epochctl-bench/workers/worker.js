@@ -1,6 +1,6 @@
 // The bench's worker for the npm package. `src/packages.rs` describes its argument and its output.
 //
-// The types are in JSDoc comments, so that Node.js 20 runs this file without compilation.
+// The types are in JSDoc comments, because the bench writes this file out as `worker.mjs`.
 
 import { Buffer } from 'node:buffer';
 import { randomUUID } from 'node:crypto';

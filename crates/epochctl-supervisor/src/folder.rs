@@ -132,7 +132,7 @@ impl RunFolder {
             });
             let Ok((now_written, new_progress_time, updated)) = updating.await else {
                 // The runtime is shutting down.
-                return std::future::pending().await;
+                match std::future::pending::<Infallible>().await {}
             };
             written = now_written;
             if new_progress_time != progress_time {

@@ -77,6 +77,7 @@ mod writer;
 use std::process::ExitCode;
 
 use epochctl_supervisor::{signals, watchdog};
+use epochd_features as _;
 
 use crate::commands::CtlArgs;
 

@@ -9,7 +9,10 @@ mod forms;
 #[cfg(test)]
 mod tests;
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -27,20 +30,17 @@ pub(crate) trait Wire {
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum WireError {
     #[error(transparent)]
-    Malformed(#[from] postcard::Error),
-    #[error("bytes follow the value")]
-    Trailing,
+    Unwritable(#[from] SerializerError<Infallible, Infallible>),
+    #[error(transparent)]
+    Malformed(#[from] DeserializerError<UnexpectedEnd, Infallible>),
 }
 
 pub(crate) fn encode(value: &impl Wire) -> Result<Bytes, WireError> {
-    Ok(postcard::to_stdvec(&value.to_form())?.into())
+    Ok(postcard::to_vec(&value.to_form())?.into())
 }
 
 pub(crate) fn decode<T: Wire>(bytes: &[u8]) -> Result<T, WireError> {
-    match postcard::take_from_bytes(bytes)? {
-        (form, []) => Ok(T::from_form(form)),
-        _ => Err(WireError::Trailing),
-    }
+    Ok(T::from_form(postcard::from_bytes_exact(bytes)?))
 }
 
 /// A fuzz target. Returns whether the bytes are one of the peers' messages.

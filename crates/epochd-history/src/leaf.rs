@@ -172,13 +172,12 @@ impl<'a> Leaf<'a> {
     /// Appends the leaf to `bytes`.
     pub fn encode(&self, bytes: &mut Vec<u8>) {
         // Encoding cannot fail for these types, nor can writing to a vector.
-        drop(postcard::to_io(self, bytes));
+        drop(postcard::to_extend(self, bytes));
     }
 
     /// Reads a leaf. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(encoded: &'a [u8]) -> Option<Self> {
-        let (leaf, rest) = postcard::take_from_bytes(encoded).ok()?;
-        rest.is_empty().then_some(leaf)
+        postcard::from_bytes_exact(encoded).ok()
     }
 }

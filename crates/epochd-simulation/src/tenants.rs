@@ -357,7 +357,7 @@ async fn renew(caller: &Caller, board: &Board, tenant: &str, session: SessionId)
 
 /// Opens sessions, renews each only by repeating its Open, and lets it expire.
 async fn reopen(caller: &Caller, board: &Board, tenant: &str) {
-    for number in caller.machine << 40.. {
+    for number in caller.machine << 40..=u64::MAX {
         let open = Operation::Write(Write::Open {
             open_id: open_id(number),
             tenant: tenant.to_owned(),

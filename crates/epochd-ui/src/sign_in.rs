@@ -189,7 +189,9 @@ mod tests {
         let set = own.seal(&hash).unwrap();
         assert!(set.ends_with("; HttpOnly; SameSite=Lax; Secure"), "{set}");
         let pair = set.split(';').next().unwrap();
-        let sent = |line: String| HeaderMap::from_iter([(header::COOKIE, line.parse().unwrap())]);
+        let sent = |line: String| {
+            HeaderMap::from_iter([(header::COOKIE, line.into_bytes().try_into().unwrap())])
+        };
         let among_others = sent(format!("a=é; epochd-ui-1=old; {pair}; b"));
         assert_eq!(own.open(&among_others), Some(hash));
         assert_eq!(SignInCookie::new(1, true).open(&among_others), None);

@@ -13,6 +13,7 @@ use epochd::dev::{self, DevArgs};
 use epochd::drills::DrillArgs;
 use epochd::server::Server;
 use epochd::settings::{NodeArgs, SettingsError};
+use epochd_features as _;
 use epochd_offline::{CreatedFolders, backup, init, inspect, join, moving, restore};
 use mimalloc::MiMalloc;
 use rustix::process::Signal;

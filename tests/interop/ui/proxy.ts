@@ -18,7 +18,9 @@ export async function proxyFor(pageUrl: string): Promise<{ url: string; strays: 
       return;
     }
     const forwarded = request(pageUrl, { path: url.slice(PREFIX.length), method, headers }, (answer) => {
-      pipeline(answer, reply.writeHead(answer.statusCode ?? 502, answer.headers), () => undefined);
+      // `pipeline` throws if the browser has already gone.
+      if (reply.destroyed) answer.destroy();
+      else pipeline(answer, reply.writeHead(answer.statusCode ?? 502, answer.headers), () => undefined);
     });
     incoming.pipe(forwarded).on('error', () => reply.destroy());
   });

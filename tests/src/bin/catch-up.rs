@@ -3,8 +3,6 @@
 //!
 //! `scripts/bench --of catch-up` runs it over a slow network.
 
-#![expect(clippy::print_stdout, reason = "the figures are the output")]
-
 use std::time::Duration;
 
 use anyhow::Result;

@@ -1,8 +1,6 @@
 //! Fills a cluster's history, and measures its memory, its disk and searches. Starts its own cluster,
 //! from `EPOCHD_BIN` if that is set. `scripts/bench --of history` runs it.
 
-#![expect(clippy::print_stdout, reason = "the figures are the output")]
-
 use std::cell::Cell;
 
 use anyhow::{Result, ensure};

@@ -47,7 +47,6 @@ fn suite() -> Result<Suite> {
     Ok(Suite::new().map_err(any)?.with_interleavings(count))
 }
 
-#[allow(clippy::print_stdout, reason = "the report has the counts and times")]
 fn passed(what: &str, report: &Report) -> Result<()> {
     println!("{what}\n{report}");
     ensure!(report.passed(), "{what}\n{report}");

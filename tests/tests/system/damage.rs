@@ -60,7 +60,6 @@ async fn damage_to_a_data_folder_is_named_or_harmless() -> Result<()> {
 }
 
 /// Flips one bit of a file, or truncates it. Returns the file's name.
-#[expect(clippy::print_stderr, reason = "a failure must show the damage")]
 fn damage(folder: &Path, random: &mut StdRng) -> Result<String> {
     let mut all: Vec<_> = contents(folder)?.into_iter().collect();
     all.retain(|(_, bytes)| !bytes.is_empty());

@@ -65,10 +65,6 @@ struct Rig {
     begun: Duration,
 }
 
-#[expect(
-    clippy::print_stdout,
-    reason = "the times and sizes are the test's report"
-)]
 impl Rig {
     async fn start() -> Result<Self> {
         let mut cluster = Cluster::init()?;

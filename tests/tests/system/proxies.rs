@@ -147,7 +147,6 @@ fn waiter_of(front: &Front, direct: &JsonClient, scope: &str, holder: &str) -> W
 }
 
 /// One holder, 12 waiters of four kinds, and a watch of each kind.
-#[expect(clippy::print_stdout, reason = "the delays are the test's report")]
 async fn a_queue_keeps_its_order(front: &Front, direct: &JsonClient, size: RunSize) -> Result<()> {
     let prefix = format!("{}/", front.name);
     let (scope, ticks) = (format!("{prefix}queue"), format!("{prefix}ticks"));

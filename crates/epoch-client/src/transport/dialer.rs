@@ -135,6 +135,7 @@ impl Connection {
     }
 
     /// Sends a request. If no part of it was sent, the error contains the request.
+    #[expect(clippy::result_large_err, reason = "hyper's error returns the request")]
     pub(super) fn send(
         &mut self,
         mut request: Request<Body>,

@@ -29,7 +29,8 @@ pub(crate) fn whole(answer: Answer) -> Response<Body> {
 }
 
 pub(crate) fn set(headers: &mut HeaderMap, name: &'static str, value: impl ToString) {
-    if let Ok(value) = HeaderValue::try_from(value.to_string()) {
+    // Convert from bytes, because a conversion from text refuses all but ASCII.
+    if let Ok(value) = HeaderValue::try_from(value.to_string().into_bytes()) {
         headers.insert(name, value);
     }
 }
@@ -147,4 +148,16 @@ pub(super) fn header_line(line: &[u8]) -> Option<(HeaderName, HeaderValue)> {
         parts.next()?.try_into().ok()?,
         parts.next()?.try_into().ok()?,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_may_have_text_that_is_not_ascii() {
+        let mut headers = HeaderMap::new();
+        set(&mut headers, "mcp-name", "tâche");
+        assert_eq!(headers["mcp-name"].as_bytes(), "tâche".as_bytes());
+    }
 }

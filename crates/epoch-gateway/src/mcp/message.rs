@@ -128,7 +128,7 @@ pub(super) fn one_line(message: &[u8]) -> Vec<u8> {
         .trim_ascii()
         .iter()
         .map(blank)
-        .chain([b'\n'])
+        .chain(*b"\n")
         .collect()
 }
 

@@ -9,7 +9,7 @@ import { UsageError } from '../errors.js';
 import type { Grant } from '../grant.js';
 import { sqlState, translated } from '../postgres/failures.js';
 import { admit, advance, transaction, type TransactionOptions } from '../postgres/index.js';
-import { checkOptions, text } from '../values.js';
+import { checkOptions, hasProperty, text } from '../values.js';
 import { viewOf } from '../view.js';
 import { type GrantFor, ThreadScopes, withAdvice } from './scopes.js';
 
@@ -46,7 +46,7 @@ export class FencedSaver extends PostgresSaver {
 
   constructor(pool: pg.Pool, serde?: PostgresSaver['serde'], options: FencedSaverOptions = {}) {
     checkOptions('FencedSaver', options, ['schema', 'scope', 'grantFor']);
-    if (!('totalCount' in Object(pool))) {
+    if (!hasProperty(pool, 'totalCount')) {
       throw new UsageError('FencedSaver needs a pg.Pool; for a URL, use FencedSaver.fromConnString(url)');
     }
     if (serde && !('dumpsTyped' in (serde as object))) {

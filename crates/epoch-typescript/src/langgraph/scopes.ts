@@ -25,7 +25,7 @@ export class ThreadScopes {
   readonly #used = new WeakSet<Lease>();
   #bound: Lease | undefined;
 
-  constructor(template = 'threads/{thread_id}', grantFor: GrantFor = fromContext) {
+  constructor(template = 'threads/{thread_id}', grantFor = fromContext) {
     if (/[{}]/.test(text('scope', template).replace(BRACES, ''))) {
       throw new UsageError(
         `the scope ${JSON.stringify(template)} may have only {thread_id} in braces, as in "threads/{thread_id}"`,

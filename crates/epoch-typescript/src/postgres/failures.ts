@@ -1,6 +1,7 @@
 // Classifies the errors of all supported drivers.
 
 import { type Detail, fromDetail, NotReady } from '../errors.js';
+import { hasProperty } from '../values.js';
 
 type Fields = Record<string, unknown>;
 
@@ -41,7 +42,7 @@ export function isDisconnect(error: unknown): boolean {
 
 /** Whether the error is the server's answer to a statement, which proves that its transaction is not stored. */
 export function isRolledBack(error: unknown): boolean {
-  return 'severity' in Object(error) && !isDisconnect(error);
+  return hasProperty(error, 'severity') && !isDisconnect(error);
 }
 
 /** Turns the error of a call to the guard into one of the package's errors. Other errors are returned unchanged. */

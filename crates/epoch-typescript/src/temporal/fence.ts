@@ -8,6 +8,7 @@ import { CompleteAsyncError, type Context } from '@temporalio/activity';
 import { runAttempt, runWithoutAttempt } from '../attempts/ambient.js';
 import { Delivery } from '../attempts/delivery.js';
 import { GrantLost, UsageError } from '../errors.js';
+import { hasProperty } from '../values.js';
 import { isOwnActivity } from '../workflow/wire.js';
 import { ActivityDeadline } from './deadline.js';
 import { Execution } from './execution.js';
@@ -39,7 +40,7 @@ const fenced = new WeakSet<Context>();
  * is not checked.
  */
 export function fenceActivities(context: Context): ActivityFence {
-  if (!('info' in Object(context))) {
+  if (!hasProperty(context, 'info')) {
     throw new UsageError('the worker calls fenceActivities; write interceptors: { activity: [fenceActivities] }');
   }
   return { inbound: { execute: (input, next) => execute(context, () => next(input)) } };

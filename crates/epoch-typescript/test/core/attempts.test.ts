@@ -6,7 +6,7 @@ import { CompleteAsyncError, type Context, type Info } from '@temporalio/activit
 import { AttemptReplaced, connect, currentAttempt, type Fetch, GrantLost, Superseded, withAttempt } from 'epochd';
 import { type DeliveredJob, fenceJobs } from 'epochd/bullmq';
 import { fenceActivities } from 'epochd/temporal';
-import PQueue from 'p-queue';
+import PQueue from 'p-queue9';
 import { type Lease, RAISE_BARRIER } from '../../src/lease.js';
 import { IS_LONG, run, until } from '../support/cluster.js';
 import { Proxy } from '../support/proxy.js';

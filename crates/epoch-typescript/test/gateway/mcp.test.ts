@@ -107,10 +107,10 @@ async function vercelClient(t: TestContext, at = url) {
   t.after(() => mail.close());
   const tools = await mail.tools();
   const send = async (args: Record<string, unknown>, abortSignal?: AbortSignal) =>
-    (await tools.send?.execute(args, { toolCallId: '1', messages: [], abortSignal })) as Record<string, unknown>;
+    (await tools.send?.execute(args, { toolCallId: '1', messages: [], context: {}, abortSignal })) as Record<string, unknown>;
   const bind = (grant: Grant) => {
     const bound = fenceTools(mail, { grant }).tools();
-    return async (to: string) => (await bound).send?.execute({ to }, { toolCallId: '1', messages: [] });
+    return async (to: string) => (await bound).send?.execute({ to }, { toolCallId: '1', messages: [], context: {} });
   };
   return { mail, send, bind };
 }
@@ -245,7 +245,7 @@ for (const outputSchema of [undefined, z.object({ to: z.string() })]) {
     const { send } = await fenceTools(mail, { grant }).tools({ schemas });
     const call = async (abortSignal?: AbortSignal) => {
       const input = { to: 'slow' };
-      const output = await send.execute(input, { toolCallId: '1', messages: [], abortSignal });
+      const output = await send.execute(input, { toolCallId: '1', messages: [], context: {}, abortSignal });
       return send.toModelOutput?.({ toolCallId: '1', input, output: output as never });
     };
     await abandon(call);

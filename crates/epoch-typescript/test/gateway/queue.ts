@@ -1,7 +1,7 @@
-// Runs jobs that share one p-queue. That library starts each task in the async context of the previous task.
+// Runs jobs that share one p-queue. Before version 10, it starts each task in the async context of the previous task.
 
 import type { Grant } from 'epochd';
-import PQueue from 'p-queue';
+import PQueue from 'p-queue9';
 import { until } from '../support/cluster.js';
 import { client, cluster, newJob } from './stage.js';
 

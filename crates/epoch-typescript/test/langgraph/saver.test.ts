@@ -7,7 +7,7 @@ import { emptyCheckpoint } from '@langchain/langgraph-checkpoint';
 import { PostgresSaver } from '@langchain/langgraph-checkpoint-postgres';
 import { currentGrant, GrantLost, withAttempt } from 'epochd';
 import { FencedSaver } from 'epochd/langgraph';
-import PQueue from 'p-queue';
+import PQueue from 'p-queue9';
 import pg from 'pg';
 import { admin, client, env, formerGrant, nodes, server, waitsForLock } from '../postgres/stage.js';
 import { IS_LONG, run, until } from '../support/cluster.js';

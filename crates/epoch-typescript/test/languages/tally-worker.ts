@@ -40,7 +40,7 @@ const workers = await Promise.all([
     workflowBundle: { codePath: fileURLToPath(new URL('tally-workflows.bundle.js', import.meta.url)) },
     stickyQueueScheduleToStartTimeout: '1s',
     maxConcurrentWorkflowTaskPolls: 2,
-    // Otherwise the SDK interrupts workflow code after 5 s. A pause counts towards that, and Node.js 20 then aborts.
+    // Otherwise the SDK interrupts workflow code after 5 s. A pause counts towards that.
     debugMode: true,
     plugins: [epochdPlugin()],
   }),

@@ -9,7 +9,7 @@ import { drizzle } from 'drizzle-orm/node-postgres';
 import { pgTable, text } from 'drizzle-orm/pg-core';
 import { kyselyDialect, type Transaction, UsageError } from 'epochd';
 import { CompiledQuery, Kysely, PostgresDialect } from 'kysely';
-import PQueue from 'p-queue';
+import PQueue from 'p-queue9';
 import pg from 'pg';
 import type { Sql } from 'postgres';
 import { idleLimitsMs } from '../../src/postgres/nesting.js';

@@ -3,13 +3,13 @@
 import assert from 'node:assert/strict';
 import { createRequire } from 'node:module';
 import { PgInstrumentation } from '@opentelemetry/instrumentation-pg';
-import { BasicTracerProvider } from '@opentelemetry/sdk-trace-base';
+import { TracerProvider } from '@opentelemetry/sdk-trace';
 import { connect } from 'epochd';
 import { setting } from '../support/cluster.js';
 import { open } from './drivers.js';
 
 // The provider has no exporter, so no span leaves the process.
-new PgInstrumentation({ addSqlCommenterCommentToQueries: true }).setTracerProvider(new BasicTracerProvider());
+new PgInstrumentation({ addSqlCommenterCommentToQueries: true }).setTracerProvider(new TracerProvider());
 // Load pg with `require`, because that is what the instrumentation hooks.
 createRequire(import.meta.url)('pg');
 

@@ -39,7 +39,7 @@ fn position(grant: &LoggedGrant<'_>) -> (u64, u32) {
 }
 
 fn hash(grant: &LoggedGrant<'_>) -> Hash {
-    Hash::of(&postcard::to_io(grant, Vec::new()).unwrap_or_default())
+    Hash::of(&postcard::to_vec(grant).unwrap_or_default())
 }
 
 impl Rules {

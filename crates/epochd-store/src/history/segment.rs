@@ -70,7 +70,7 @@ impl SegmentName {
         let mut index = vec![0; length as usize];
         read_exact_at(&*file, &mut index, HEAD_BYTES as u64).map_err(failed)?;
         let blocks: Vec<Packed> = (crc32c::crc32c(&index) == checksum)
-            .then(|| postcard::from_bytes(&index).ok())
+            .then(|| postcard::from_bytes_exact(&index).ok())
             .flatten()
             .ok_or_else(|| self.damaged("its index does not match its checksum"))?;
         let mut offset = (HEAD_BYTES + index.len()) as u64;
@@ -136,7 +136,7 @@ pub(super) fn bytes_of(blocks: &[Packed]) -> u64 {
 }
 
 pub(super) fn encode(blocks: &[Packed]) -> io::Result<Vec<u8>> {
-    let index = postcard::to_stdvec(blocks).map_err(io::Error::other)?;
+    let index = postcard::to_vec(blocks).map_err(io::Error::other)?;
     let length = u32::try_from(index.len()).map_err(io::Error::other)?;
     let [length, checksum] = [length, crc32c::crc32c(&index)].map(u32::to_be_bytes);
     let mut parts = vec![MAGIC, &length, &checksum, &index];

@@ -242,7 +242,7 @@ fn check_sector_ends(sectors: &[u8]) -> Result<(), FrameFault> {
 /// The data of whole sectors, without their end bytes.
 pub(super) fn strip_sector_ends(sectors: &[u8]) -> Bytes {
     let mut data = Vec::with_capacity(sectors.len());
-    for sector in sectors.chunks_exact(SECTOR) {
+    for sector in sectors.as_chunks::<SECTOR>().0 {
         data.extend_from_slice(&sector[..SECTOR_DATA]);
     }
     data.into()

@@ -1,5 +1,4 @@
 //! Worker B takes over from worker A, whose late write is refused. Run: `scripts/example rust`
-#![expect(clippy::print_stdout, reason = "the example shows what happens")]
 
 use std::env;
 use std::time::{Duration, UNIX_EPOCH};

@@ -53,7 +53,6 @@ fn broken(verdict: &Value) -> Result<Vec<&str>> {
 
 /// Applies each kind of mutation in `each` random ways. Every mutated history must fail a check
 /// that its kind names.
-#[expect(clippy::print_stdout, reason = "with --no-capture, the counts show")]
 async fn all_fail(kinds: &[Kind], each: usize) -> Result<usize> {
     let (samples, mut random) = (Sample::all()?, seed::rng(0)?);
     let (mut distinct, mut missed) = (BTreeSet::new(), BTreeMap::new());

@@ -26,10 +26,6 @@ fn documented(bug: &str) -> Result<(&'static str, &'static str)> {
     Ok((cells[3].trim_matches([' ', '`']), cells[4].trim()))
 }
 
-#[expect(
-    clippy::print_stdout,
-    reason = "with --no-capture, the evidence is the point"
-)]
 async fn is_caught(bug: &str, (drill, name): (&str, &str)) -> Result<()> {
     let out = tempfile::tempdir()?;
     let ran = run_long(on_own_cluster(drill, out.path())?.env(VARIABLE, bug)).await?;

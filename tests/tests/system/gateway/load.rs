@@ -276,7 +276,6 @@ async fn no_write_is_late_repeated_or_forgotten_through_handovers_and_kills() ->
     site.unharmed()
 }
 
-#[expect(clippy::print_stdout, reason = "it shows how soon the bug was caught")]
 async fn fails(mut site: Site, bug: Option<&str>, violations: &[&str]) -> Result<()> {
     let found = format!(
         "{:#}",

@@ -21,16 +21,16 @@ const SERVER: &str = include_str!("../../../interop/mcp_server.mjs");
 /// once, and only `test_error_handling` fails.
 const DONE_CALLS: u64 = 12;
 
-fn node(site: &Site, script: &str) -> Result<Command> {
-    let mut node = Command::new(installed("mcp-conformance/bin/node")?);
+fn node(site: &Site, script: &str) -> Command {
+    let mut node = Command::new("node");
     node.arg(script).current_dir(site.cluster.path());
-    Ok(node)
+    node
 }
 
 /// Runs all scenarios, including the pending ones. No scenario may fail. Returns the checks that
 /// have passed.
 async fn passed_checks(site: &Site, url: &str, folder: &str) -> Result<BTreeSet<String>> {
-    let mut suite = node(site, "node_modules/.bin/conformance")?;
+    let mut suite = node(site, "node_modules/.bin/conformance");
     suite.args(["server", "--suite", "all", "--url", url, "-o", folder]);
     let output = run_long(&mut suite).await?;
     ensure!(
@@ -64,7 +64,7 @@ mod slow {
             site.path("node_modules"),
         )?;
         site.put("server.mjs", SERVER)?;
-        let mut server = Subprocess::spawn(node(&site, "server.mjs")?.stdout(Stdio::piped()))?;
+        let mut server = Subprocess::spawn(node(&site, "server.mjs").stdout(Stdio::piped()))?;
         let url = wait::bounded("the server listens", server.lines()?.next_line()).await??;
         let url = url.context("the server has exited")?;
         let direct = passed_checks(&site, &url, "direct").await?;

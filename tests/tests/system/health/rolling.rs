@@ -1,8 +1,6 @@
 //! These tests do a rolling restart under load and over slow links, and wait only for `/readyz`
 //! between nodes. Each test prints the longest gap between two grants.
 
-#![expect(clippy::print_stdout, reason = "the gap is a measurement")]
-
 use std::path::Path;
 use std::time::Duration;
 

@@ -32,7 +32,10 @@ impl LocalIssuer {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
         let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
-        let tls = rustls::ServerConfig::builder().with_no_client_auth();
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let tls = rustls::ServerConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth();
         let tls = TlsAcceptor::from(Arc::new(
             tls.with_single_cert(vec![own.cert.der().clone()], key)?,
         ));

@@ -1,6 +1,7 @@
 // The adapter for pg, also called node-postgres.
 
 import type { EventEmitter } from 'node:events';
+import { hasProperty } from '../../values.js';
 import { viewOf } from '../../view.js';
 import { isRolledBack } from '../failures.js';
 import { firstColumn, hasMethods, plainTransaction, replaceMethod, unsupported, whileIdle } from './driver.js';
@@ -25,7 +26,7 @@ const UNPARSED = { getTypeParser: () => String };
 const ignore = () => undefined;
 
 export function isPgClient(value: unknown): value is PgClient {
-  return hasMethods(value, 'query') && 'connectionParameters' in Object(value);
+  return hasMethods(value, 'query') && hasProperty(value, 'connectionParameters');
 }
 
 export function pgClient(client: PgClient): Driver {

@@ -2,6 +2,7 @@
 // next statement writes to a socket that is gone, which ends the process. After a reconnect, the statement
 // runs in another caller's session instead.
 
+import { hasProperty } from '../../values.js';
 import { sqlState } from '../failures.js';
 import { hasMethods, replaceMethod } from './driver.js';
 
@@ -47,7 +48,7 @@ const shields = new WeakMap<object, Shield>();
  */
 export function shield(connection: Connection3, statement: Statement3, onLoss: (error: Error) => void): boolean {
   const isKnown = hasMethods(connection, 'execute', 'connect', 'end') && hasMethods(connection.queue, 'push', 'remove');
-  if (!isKnown || !('pid' in Object(statement.state))) return false;
+  if (!isKnown || !hasProperty(statement.state, 'pid')) return false;
   const found = shields.get(connection) ?? new Shield(connection, statement.state);
   shields.set(connection, found);
   found.cover(statement, onLoss);

@@ -1,5 +1,6 @@
 // Builds the `tx` handle that `grant.transaction` passes to its block when the driver is postgres.js.
 
+import { hasProperty } from '../../values.js';
 import { viewOf } from '../../view.js';
 import { type Loan, ORIGINAL, refuseRelease } from './loan.js';
 import type { Statement3 } from './postgres-js-3.js';
@@ -55,7 +56,7 @@ class Handles {
    */
   #checked(made: unknown, started?: Statement[]): unknown {
     // Identifiers and lists of values are never sent by themselves.
-    if (!('handler' in Object(made))) return made;
+    if (!hasProperty(made, 'handler')) return made;
     const { handler } = made as Statement;
     const start = (statement: Statement) => {
       statement.handler = handler;
