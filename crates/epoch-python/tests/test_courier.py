@@ -156,6 +156,23 @@ def test_a_writer_that_always_rolls_back_makes_way_for_the_others(
         assert not guarded.accepts(guarded.stolen)
 
 
+def test_rollbacks_are_reported_and_hold_back_no_write_that_commits_the_import(
+    guarded: Guarded, scope: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    now = 0
+    monkeypatch.setattr("epochd._courier.time", SimpleNamespace(monotonic=lambda: now))
+    with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:
+        for _ in range(5):
+            assert "may still trust" not in caplog.text
+            now += 300
+            g.admit(db)
+            db.rollback()
+        assert "keep rolling back" in caplog.text
+        assert guarded.accepts(guarded.stolen)
+        g.execute(db, "SELECT 1")
+        assert not guarded.accepts(guarded.stolen)
+
+
 def test_an_importer_that_stays_in_the_way_is_reported(
     guarded: Guarded, scope: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -29,6 +29,8 @@ _PAUSE_SECONDS_REFUSED = 60
 _PAUSE_SECONDS_DELIVERED = 300
 #: After this many undecided tries, the delivery is reported.
 _UNDECIDED_TRIES_QUIET = 12
+#: After this many imports that were rolled back, the delivery is reported.
+_ROLLBACKS_QUIET = 4
 #: Above this many databases, those whose pause is over are forgotten.
 _DATABASES_MAX = 1024
 
@@ -67,12 +69,25 @@ class _Delivery:
 
     mark: int
     repeat_at: float = 0
+    #: Until this time, only a call that commits the import by itself delivers.
+    makes_way_until: float = 0
     #: The id of the transaction that has imported the chain.
     importer: str | None = None
     #: How often the chain was imported since the guard was last found to have it.
     imports: int = 0
     undecided_tries: int = 0
     was_reported: bool = False
+
+    def report(self, database: str, cause: str) -> None:
+        """Logs, only once, that the guard lacks the chain."""
+        if not self.was_reported:
+            self.was_reported = True
+            log.warning(
+                "the guard of the database %s has not taken the cluster's trust bundles, and "
+                "may still trust a retired key: %s",
+                database.rpartition(" ")[0],
+                cause,
+            )
 
 
 class Courier:
@@ -85,12 +100,18 @@ class Courier:
         self.databases: weakref.WeakKeyDictionary[object, str] = weakref.WeakKeyDictionary()
         self._deliveries: dict[str, _Delivery] = {}
 
-    def is_due(self, route: object, mark: int | None) -> bool:
-        """Whether the database behind `route` may lack the chain that has this mark."""
+    def is_due(self, route: object, mark: int | None, *, commits: bool) -> bool:
+        """Whether a call should deliver the chain that has this mark to the database at `route`.
+
+        `commits` says whether the call can commit the import by itself.
+        """
         if mark is None:
             return False
         last = self._deliveries.get(self.databases.get(route, ""))
-        return last is None or last.mark != mark or last.repeat_at <= time.monotonic()
+        if last is None or last.mark != mark:
+            return True
+        now = time.monotonic()
+        return last.repeat_at <= now and (commits or last.makes_way_until <= now)
 
     async def deliver(self, driver: Driver, database: str, native: Client, mark: int) -> str | None:
         """Imports the chain in the open transaction. Returns it if the guard has changed."""
@@ -107,7 +128,10 @@ class Courier:
             # The pause grows with each import that was rolled back, until it outlasts this writer's
             # transactions. Otherwise such a writer would always be in the way of those that commit.
             pause = _PAUSE_SECONDS_UNDECIDED * ((1 << delivery.imports) - 1)
-            delivery.repeat_at = time.monotonic() + min(pause, _PAUSE_SECONDS_DELIVERED)
+            delivery.makes_way_until = time.monotonic() + min(pause, _PAUSE_SECONDS_DELIVERED)
+            delivery.repeat_at = 0
+            if delivery.imports >= _ROLLBACKS_QUIET:
+                delivery.report(database, "the transactions that import them keep rolling back")
             delivery.importer = transaction
             delivery.imports += 1
             return chain
@@ -124,14 +148,7 @@ class Courier:
                 return None
         else:
             delivery.repeat_at = time.monotonic() + _PAUSE_SECONDS_REFUSED
-        if not delivery.was_reported:
-            delivery.was_reported = True
-            log.warning(
-                "the guard of the database %s has not taken the cluster's trust bundles, and "
-                "may still trust a retired key: %s",
-                database.rpartition(" ")[0],
-                outcome,
-            )
+        delivery.report(database, outcome)
         return None
 
     def _delivery(self, database: str, mark: int) -> _Delivery:

@@ -51,7 +51,9 @@ async def _can_pipeline(guard: Guard) -> bool:
     return (
         driver.can_pipeline()
         and (route := await driver.route()) in cluster.routes_at_once
-        and not cluster.courier.is_due(route, await cluster.follow_chain(driver.result))
+        and not cluster.courier.is_due(
+            route, await cluster.follow_chain(driver.result), commits=True
+        )
         and not lease.is_step
         and not (lease.attempt and lease.attempt.limit)
         and not lease.transactions.any_interactive()

@@ -204,7 +204,7 @@ class PostgresGuard(Guard):
             return
         if route not in courier.databases:
             await self._set_certificate()
-        if not courier.is_due(route, mark):
+        if not courier.is_due(route, mark, commits=self._may_begin_again):
             return
         chain = await courier.deliver(self.driver, courier.databases[route], cluster.native, mark)
         if chain is not None and self._may_begin_again:

@@ -19,6 +19,8 @@ const PAUSE_MS_REFUSED = 60_000;
 const PAUSE_MS_DELIVERED = 300_000;
 /** After this many undecided tries, the delivery is reported. */
 const UNDECIDED_TRIES_QUIET = 12;
+/** After this many imports that were rolled back, the delivery is reported. */
+const ROLLBACKS_QUIET = 4;
 /** Above this many guards, those whose pause is over are forgotten. */
 const GUARDS_MAX = 1024;
 /**
@@ -54,6 +56,8 @@ const OUTCOME = `SELECT pg_catalog.json_build_array(
 /** The state of one chain's delivery to one guard. */
 interface Attempted {
   repeatAtMs: number;
+  /** Until this time, only a call that commits the import by itself delivers. */
+  makesWayUntilMs: number;
   /** The id of the transaction that has imported the chain. */
   importer?: string;
   /** How often the chain was imported since the guard was last found to have it. */
@@ -78,10 +82,11 @@ export class Courier {
     databases.set(this.route, database);
   }
 
-  /** Whether the guard may lack the chain. */
-  isDue(chain: ChainDocuments): boolean {
+  /** Whether a call should deliver the chain. `commits` says whether the call can commit the import by itself. */
+  isDue(chain: ChainDocuments, { commits }: { commits: boolean }): boolean {
     const last = deliveries.get(chain)?.get(this.#key);
-    return !last || last.repeatAtMs <= nowMs();
+    if (!last) return true;
+    return last.repeatAtMs <= nowMs() && (commits || last.makesWayUntilMs <= nowMs());
   }
 
   /** Imports the chain in the open transaction. Resolves to the imported text if the guard has changed. */
@@ -101,8 +106,12 @@ export class Courier {
       // The pause grows with each import that was rolled back, until it outlasts this writer's transactions. Otherwise
       // such a writer would always be in the way of those that commit.
       const pauseMs = PAUSE_MS_UNDECIDED * (2 ** delivery.imports - 1);
+      delivery.makesWayUntilMs = nowMs() + Math.min(pauseMs, PAUSE_MS_DELIVERED);
+      delivery.repeatAtMs = -Infinity;
+      if (delivery.imports >= ROLLBACKS_QUIET) {
+        this.#report(delivery, 'the transactions that import them keep rolling back');
+      }
       delivery.imports += 1;
-      delivery.repeatAtMs = nowMs() + Math.min(pauseMs, PAUSE_MS_DELIVERED);
       delivery.importer = transaction;
       return text;
     }
@@ -118,8 +127,7 @@ export class Courier {
     }
     if (!UNDECIDED.test(outcome)) delivery.repeatAtMs = nowMs() + PAUSE_MS_REFUSED;
     else if (++delivery.undecidedTries < UNDECIDED_TRIES_QUIET) return undefined;
-    if (!delivery.wasReported) this.#warn(outcome);
-    delivery.wasReported = true;
+    this.#report(delivery, outcome);
     return undefined;
   }
 
@@ -135,7 +143,7 @@ export class Courier {
     if (guards.size >= GUARDS_MAX) {
       for (const [key, { repeatAtMs }] of guards) if (repeatAtMs <= nowMs()) guards.delete(key);
     }
-    const delivery = { repeatAtMs: -Infinity, imports: 0, undecidedTries: 0 };
+    const delivery = { repeatAtMs: -Infinity, makesWayUntilMs: -Infinity, imports: 0, undecidedTries: 0 };
     guards.set(this.#key, delivery);
     return delivery;
   }
@@ -147,7 +155,10 @@ export class Courier {
     return JSON.parse(String(await query(OUTCOME))) as [string, string];
   }
 
-  #warn(cause: string): void {
+  /** Warns, only once, that the guard lacks the chain. */
+  #report(delivery: Attempted, cause: string): void {
+    if (delivery.wasReported) return;
+    delivery.wasReported = true;
     const name = databases.get(this.route)?.replace(/ \d+$/, '') ?? '';
     warn(
       `the guard of the database ${name} has not taken the cluster's trust bundles, and may still trust a retired ` +

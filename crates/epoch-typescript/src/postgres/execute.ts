@@ -82,7 +82,7 @@ async function inBatch(
   };
   const sent = inTurn(lease, db, async () => {
     const chain = await lease.currentChain?.();
-    if (chain && new Courier(db, lease.guardSchema).isDue(chain)) return undefined;
+    if (chain && new Courier(db, lease.guardSchema).isDue(chain, { commits: true })) return undefined;
     const admission = admissionAtOnce(lease, db, write);
     const end = admission && (await batch({ admission, statement, begin }));
     if (end && 'error' in end) redact(end.error, String(admission.values.at(-1)));

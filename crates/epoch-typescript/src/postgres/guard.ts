@@ -245,7 +245,7 @@ export class Guard {
    */
   async #deliverBundles(): Promise<boolean> {
     const chain = await this.#lease.currentChain?.();
-    if (!chain || !this.#courier.isDue(chain)) return false;
+    if (!chain || !this.#courier.isDue(chain, { commits: this.#circumstances.isEmpty === true })) return false;
     const imported = await this.#courier.deliver(this.#query, chain);
     if (!imported || !(await this.#commitImport())) {
       this.#delivered = imported;

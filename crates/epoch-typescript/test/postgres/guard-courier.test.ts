@@ -97,6 +97,10 @@ test('a writer that always rolls back makes way for the others', async (t) => {
     await connection.query('ROLLBACK');
   }
   assert.deepEqual(limits, [['5min'], ['5min'], ['0']]);
+  // The pause does not hold back a write of the same client that commits the import by itself.
+  assert.ok(await accepts(stolen));
+  await g.execute(connection, 'SELECT 1', []);
+  assert.equal(await accepts(stolen), false);
 });
 
 test('a write does not wait for another importer', async (t) => {
