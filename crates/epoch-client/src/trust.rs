@@ -5,6 +5,8 @@ mod refetch;
 mod settings;
 mod store;
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -99,16 +101,16 @@ impl TrustFollower {
         pins: Pins,
         settings: TrustSettings,
     ) -> Result<Self, TrustFileError> {
-        let trust = match &settings.file {
-            Some(path) => store::load(pins, path)?,
-            None => Trust::with_pins(pins),
+        let (trust, is_cut_off) = match &settings.file {
+            Some(path) => (store::load(pins, path)?, store::load_cut_off(path)?),
+            None => (Trust::with_pins(pins), false),
         };
         // A secret, mostly random key for the cache's hash.
         let hash_key = Uuid::new_v4().into_bytes();
         let shared = Arc::new(SharedFollower {
             verifier: Arc::new(CachedVerifier::new(settings.verifier(trust), &hash_key)),
             refetch: RefetchLimiter::new(settings.refetch_after),
-            is_cut_off: AtomicBool::new(false),
+            is_cut_off: AtomicBool::new(is_cut_off),
             client,
             settings,
         });
@@ -159,7 +161,8 @@ impl TrustFollower {
     }
 
     /// Whether the cluster has a root key that none of the pins names, and signs with a key that
-    /// this follower therefore cannot learn. Genuine certificates are then refused.
+    /// this follower therefore cannot learn. Genuine certificates are then refused. With a trust
+    /// file, the answer outlasts a restart.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         self.shared.is_cut_off.load(Ordering::Relaxed)
@@ -235,7 +238,7 @@ impl SharedFollower {
             }
         }
         if succeeded || is_cut_off {
-            self.is_cut_off.store(!succeeded, Ordering::Relaxed);
+            self.set_cut_off(!succeeded).await;
         }
         succeeded
     }
@@ -279,23 +282,28 @@ impl SharedFollower {
                 }
             }
         }
-        if newer {
-            self.save().await;
+        if newer && let Some(trust) = self.verifier.trust() {
+            self.save(move |path| store::save(&trust, path)).await;
         }
         Ok(newer)
     }
 
-    /// Writes the trust file, if there is one. After a failure, the next change writes it again.
-    async fn save(&self) {
+    async fn set_cut_off(&self, is_cut_off: bool) {
+        if self.is_cut_off.swap(is_cut_off, Ordering::Relaxed) != is_cut_off {
+            self.save(move |path| store::save_cut_off(is_cut_off, path))
+                .await;
+        }
+    }
+
+    /// Calls `write` with the trust file's path, if there is one. After a failure, the next change
+    /// writes again.
+    async fn save(&self, write: impl FnOnce(&Path) -> io::Result<()> + Send + 'static) {
         let Some(path) = &self.settings.file else {
             return;
         };
-        let Some(trust) = self.verifier.trust() else {
-            return;
-        };
         let to = path.clone();
-        let saved = spawn_blocking(move || store::save(&trust, &to)).await;
-        if let Err(error) = saved.unwrap_or_else(|ended| Err(std::io::Error::other(ended))) {
+        let saved = spawn_blocking(move || write(&to)).await;
+        if let Err(error) = saved.unwrap_or_else(|ended| Err(io::Error::other(ended))) {
             let path = path.display();
             tracing::error!(%path, %error, "trust is not stored: a restart could roll it back");
         }

@@ -259,6 +259,27 @@ async fn a_missed_root_key_cuts_off_only_once_an_unknown_key_signs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restart_while_no_node_answers_ends_no_cut_off() {
+    let folder = tempfile::tempdir().unwrap();
+    let settings = || TrustSettings {
+        file: Some(folder.path().join("trust.json")),
+        ..TrustSettings::default()
+    };
+    let [node, silent] = [FakeNode::start(), FakeNode::start()];
+    silent.reply::<BundleRequest>(&[Refuse(Reason::NoLeader)]);
+    let old = first(1);
+    let terms = old.bundle().terms();
+    let new_root = RootKey::from_seed(terms.cluster, terms.incarnation, &[101; 32]).unwrap();
+    let new = new_root.sign_replacement(old.bundle(), now_s(), keys(&[(1, 4), (2, 2), (3, 3)]));
+    let new = new.unwrap();
+    for (served, is_cut_off) in [(&old, false), (&new, true), (&old, false)] {
+        serve(&node, &[served]);
+        assert_eq!(start(&[&node], settings()).await.is_cut_off(), is_cut_off);
+        assert_eq!(start(&[&silent], settings()).await.is_cut_off(), is_cut_off);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_trust_file_prevents_a_rollback_by_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("trust.json");

@@ -44,21 +44,56 @@ pub(super) fn load(pins: Pins, path: &Path) -> Result<Trust, TrustFileError> {
     }
 }
 
-/// Replaces the file atomically and durably. This preserves the file's mode and owner, and any
-/// symbolic links to it.
+/// Stores the trust durably.
 pub(super) fn save(trust: &Trust, path: &Path) -> io::Result<()> {
+    replace(&resolved(path), &trust.to_json())
+}
+
+/// Whether the follower that last used this trust file was cut off.
+pub(super) fn load_cut_off(path: &Path) -> Result<bool, TrustFileError> {
+    let path = cut_off_mark(path);
+    path.try_exists()
+        .map_err(|error| TrustFileError::Unreadable { path, error })
+}
+
+/// Stores whether the follower is cut off. A removal is not flushed: if a crash undoes it, the next
+/// successful fetch repeats it.
+pub(super) fn save_cut_off(is_cut_off: bool, path: &Path) -> io::Result<()> {
+    let mark = cut_off_mark(path);
+    if is_cut_off {
+        return replace(&mark, "The cluster has a root key that no pin names.\n");
+    }
+    match fs::remove_file(mark) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Returns the path of the file that exists beside the trust file while the follower is cut off.
+fn cut_off_mark(path: &Path) -> PathBuf {
+    let mut mark = resolved(path).into_os_string();
+    mark.push(".cut-off");
+    mark.into()
+}
+
+/// Returns the path to which any symbolic links lead.
+fn resolved(path: &Path) -> PathBuf {
     // Follow the links one by one, because the last may lead to a file that does not exist yet.
     // Linux follows at most 40.
     let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
     let links = std::iter::successors(Some(path.to_owned()), follow);
-    let path = &links.take(41).last().unwrap_or_default();
+    links.take(41).last().unwrap_or_default()
+}
+
+/// Replaces the file atomically and durably. This preserves the file's mode and owner.
+fn replace(path: &Path, content: &str) -> io::Result<()> {
     let folder = match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         Some(_) | None => Path::new("."),
     };
     // Temporary files are made with 0600, whatever the umask.
     let mut file = NamedTempFile::new_in(folder)?;
-    file.write_all(trust.to_json().as_bytes())?;
+    file.write_all(content.as_bytes())?;
     if let Ok(old) = fs::metadata(path) {
         // Ignore errors: only root can change a file's owner, and storing the trust matters more.
         drop(fchown(&file, Some(old.uid()), Some(old.gid())));
