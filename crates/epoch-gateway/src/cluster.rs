@@ -21,6 +21,9 @@ pub(crate) trait Cluster: Send + Sync {
     /// Returns the reason why no certificate can be verified at present, if there is one.
     fn missing_trust(&self) -> Option<VerifyError>;
 
+    /// Whether the cluster signs under a root key that no pin names.
+    fn is_cut_off(&self) -> bool;
+
     /// Continues under other pins of the same cluster.
     fn repin(&self, pins: Pins) -> BoxFuture<'_, Result<()>>;
 
@@ -64,24 +67,18 @@ impl Cluster for RemoteCluster {
         &'a self,
         token: &'a str,
     ) -> BoxFuture<'a, Result<Arc<Certificate>, VerifyError>> {
-        Box::pin(async move {
-            let verified = self.trust.verify(token, unix_ms()).await;
-            // A gateway that is cut off cannot tell whether a restore has voided the old keys.
-            match self.trust.is_cut_off() {
-                true => Err(VerifyError::NoBundle),
-                false => verified,
-            }
-        })
+        Box::pin(self.trust.verify(token, unix_ms()))
     }
 
     fn missing_trust(&self) -> Option<VerifyError> {
-        if self.trust.is_cut_off() {
-            return Some(VerifyError::NoBundle);
-        }
         // An empty token is enough, because the verifier checks its bundle before it looks at the
         // token.
         let error = self.trust.verifier().verify("", unix_ms()).err();
         error.filter(VerifyError::needs_newer_keys)
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.trust.is_cut_off()
     }
 
     fn repin(&self, pins: Pins) -> BoxFuture<'_, Result<()>> {

@@ -89,12 +89,17 @@ impl Ledger {
         if !begun.as_ref().is_err_and(LedgerError::needs_bundles) {
             return begun;
         }
-        let chain = cluster.bundles().await.map_err(LedgerError::Bundles)?;
-        pool.run(&chain, |guard, db, (bundles, statements)| {
-            guard.import_bundles(db, bundles, statements).boxed()
-        })
-        .await?;
+        pool.import(cluster).await?;
         begin().await
+    }
+
+    /// Fails while PostgreSQL refuses the bundles that a write has needed, as it does if it lacks
+    /// the pin of a new root key.
+    pub(crate) async fn repeat_refused_import(&self, cluster: &dyn Cluster) -> Result<()> {
+        match self {
+            Self::Postgres(pool) if pool.has_refused_import() => pool.import(cluster).await,
+            Self::Postgres(_) | Self::Sqlite(_) => Ok(()),
+        }
     }
 
     /// Extends the lease of a call in flight.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 use super::Gate;
-use super::verify::unverified;
+use super::verify::{check_pin, unverified};
 use crate::clock::uptime;
 use crate::refusal::{Refusal, Result};
 
@@ -20,6 +20,7 @@ pub(super) struct LastProbe(Mutex<Option<(Duration, Result<()>)>>);
 
 impl Gate {
     pub(crate) async fn readiness(self: &Arc<Self>) -> Result<()> {
+        check_pin(&*self.cluster)?;
         if let Some(error) = self.cluster.missing_trust() {
             return Err(unverified(&error));
         }
@@ -36,7 +37,11 @@ impl Gate {
         {
             return result.clone();
         }
-        let result = self.ledger.probe().await.map_err(Refusal::from);
+        let probed = async {
+            self.ledger.probe().await?;
+            self.ledger.repeat_refused_import(&*self.cluster).await
+        };
+        let result = probed.await.map_err(Refusal::from);
         *last = Some((uptime(), result.clone()));
         result
     }

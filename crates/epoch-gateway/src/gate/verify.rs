@@ -22,6 +22,8 @@ pub(super) async fn verify(cluster: &dyn Cluster, action: &Action) -> Result<Ent
         ));
     }
     let certificate = cluster.verify(token).await;
+    // Check afterwards, because the verification may have fetched the bundles that show it.
+    check_pin(cluster)?;
     let certificate = certificate.map_err(|error| unverified(&error))?;
     Ok(Entry {
         scope: match &action.target {
@@ -33,6 +35,18 @@ pub(super) async fn verify(cluster: &dyn Cluster, action: &Action) -> Result<Ent
         confirmed: None,
         call: action.call.clone(),
     })
+}
+
+/// Refuses if a new root key has cut the gateway off. It then cannot tell whether a restore has
+/// voided the keys that it knows.
+pub(super) fn check_pin(cluster: &dyn Cluster) -> Result<()> {
+    if !cluster.is_cut_off() {
+        return Ok(());
+    }
+    Err(Refusal::not_forwarded(
+        "the cluster has a new root key: the gateway's owner must get the new pin from the cluster's \
+         operator, add it to the setting pin, and reload the gateway",
+    ))
 }
 
 /// Builds the refusal for a failed verification. Without a trust bundle the fault is the gateway's,

@@ -6,6 +6,7 @@
 //! That is one reason not to use the pool of `sqlx`. The other is that this pool finds the primary
 //! among several hosts, also after a failover.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -21,6 +22,7 @@ use tokio::time::timeout;
 
 use super::error::{ConnectError, LedgerError, Result};
 use crate::clock::uptime;
+use crate::cluster::Cluster;
 
 /// The pool's size, chosen so that several gateways fit into PostgreSQL's default of 100
 /// connections.
@@ -35,6 +37,8 @@ const TRUSTED_IDLE: Duration = Duration::from_secs(1);
 pub(crate) struct Pool {
     guard: PostgresGuard,
     courier: BundleCourier,
+    /// Whether the guard has refused the last [`import`](Self::import) that it answered.
+    has_refused_import: AtomicBool,
     hosts: Vec<PgConnectOptions>,
     places: Semaphore,
     /// The idle connections, each with the time of its last use.
@@ -47,6 +51,7 @@ impl Pool {
         let guard = PostgresGuard::new(schema.map(str::parse).transpose()?.unwrap_or_default());
         Ok(Self {
             courier: BundleCourier::new(guard.clone()),
+            has_refused_import: AtomicBool::new(false),
             guard,
             hosts: connect_options(url).map_err(|why| anyhow!("ledger {why}; {advice}"))?,
             places: Semaphore::new(CONNECTIONS_MAX),
@@ -85,6 +90,24 @@ impl Pool {
             }
             _ => LedgerError::Guard(error),
         })
+    }
+
+    /// Imports the cluster's whole chain, because a write needs it.
+    pub(super) async fn import(&self, cluster: &dyn Cluster) -> Result<()> {
+        let chain = cluster.bundles().await.map_err(LedgerError::Bundles)?;
+        let import = self.run(&chain, |guard, db, (bundles, statements)| {
+            guard.import_bundles(db, bundles, statements).boxed()
+        });
+        let imported = import.await.map(drop);
+        if let Ok(()) | Err(LedgerError::Guard(GuardError::Refused { .. })) = imported {
+            self.has_refused_import
+                .store(imported.is_err(), Ordering::Relaxed);
+        }
+        imported
+    }
+
+    pub(super) fn has_refused_import(&self) -> bool {
+        self.has_refused_import.load(Ordering::Relaxed)
     }
 
     /// Imports the chain if the guard may lack it. A refusal is an error only the first time.

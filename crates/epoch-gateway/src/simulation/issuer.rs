@@ -61,6 +61,10 @@ impl Cluster for Issuer {
         None
     }
 
+    fn is_cut_off(&self) -> bool {
+        false
+    }
+
     /// Always answers true, so that only the fence can stop a replaced worker.
     fn is_held<'a>(&'a self, _: &'a Scope, _: Epoch) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async { Ok(true) })
