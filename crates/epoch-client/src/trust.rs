@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ConstantBuilder};
 use epoch_core::{
-    CachedVerifier, Certificate, Pin, Pins, StatementError, Trust, TrustError, VerifyError,
+    BundleRank, CachedVerifier, Certificate, Pin, Pins, StatementError, Trust, TrustError,
+    VerifyError,
 };
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -102,7 +103,11 @@ impl TrustFollower {
         settings: TrustSettings,
     ) -> Result<Self, TrustFileError> {
         let (trust, is_cut_off) = match &settings.file {
-            Some(path) => (store::load(pins, path)?, store::load_cut_off(path)?),
+            Some(path) => {
+                let trust = store::load(pins, path)?;
+                let is_cut_off = store::load_cut_off(rank_of(&trust), path)?;
+                (trust, is_cut_off)
+            }
             None => (Trust::with_pins(pins), false),
         };
         // A secret, mostly random key for the cache's hash.
@@ -161,8 +166,8 @@ impl TrustFollower {
     }
 
     /// Whether the cluster has a root key that none of the pins names, and signs with a key that
-    /// this follower therefore cannot learn. Genuine certificates are then refused. With a trust
-    /// file, the answer outlasts a restart.
+    /// this follower therefore cannot learn. Genuine certificates are then refused. This lasts
+    /// until the follower adopts another bundle, and with a trust file also across a restart.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         self.shared.is_cut_off.load(Ordering::Relaxed)
@@ -216,6 +221,7 @@ impl SharedFollower {
         let first = usize::try_from(number).unwrap_or(0) % nodes.len().max(1);
         nodes.rotate_left(first);
         let (mut succeeded, mut is_cut_off) = (false, false);
+        let before = self.rank();
         for node in nodes {
             let endpoint = &node.endpoint;
             match self.fetch_from(&node).await {
@@ -237,10 +243,18 @@ impl SharedFollower {
                 }
             }
         }
-        if succeeded || is_cut_off {
-            self.set_cut_off(!succeeded).await;
+        // The same bundle again ends no cut-off: it may come from a node that a restore left behind.
+        if self.rank() != before {
+            self.set_cut_off(false).await;
+        } else if is_cut_off && !succeeded {
+            self.set_cut_off(true).await;
         }
         succeeded
+    }
+
+    /// Returns the rank of the trusted bundle.
+    fn rank(&self) -> Option<BundleRank> {
+        self.verifier.trust().as_ref().and_then(rank_of)
     }
 
     /// Adopts one node's bundles and statements. Returns whether any was new.
@@ -290,8 +304,12 @@ impl SharedFollower {
 
     async fn set_cut_off(&self, is_cut_off: bool) {
         if self.is_cut_off.swap(is_cut_off, Ordering::Relaxed) != is_cut_off {
-            self.save(move |path| store::save_cut_off(is_cut_off, path))
-                .await;
+            let bundle = self.rank();
+            self.save(move |path| match is_cut_off {
+                true => store::save_cut_off(bundle, path),
+                false => store::remove_cut_off(path),
+            })
+            .await;
         }
     }
 
@@ -308,4 +326,8 @@ impl SharedFollower {
             tracing::error!(%path, %error, "trust is not stored: a restart could roll it back");
         }
     }
+}
+
+fn rank_of(trust: &Trust) -> Option<BundleRank> {
+    trust.bundle().map(|bundle| bundle.rank())
 }

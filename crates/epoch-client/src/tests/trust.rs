@@ -259,7 +259,7 @@ async fn a_missed_root_key_cuts_off_only_once_an_unknown_key_signs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_while_no_node_answers_ends_no_cut_off() {
+async fn only_another_bundle_ends_a_cut_off_and_no_restart_does() {
     let folder = tempfile::tempdir().unwrap();
     let settings = || TrustSettings {
         file: Some(folder.path().join("trust.json")),
@@ -272,11 +272,25 @@ async fn a_restart_while_no_node_answers_ends_no_cut_off() {
     let new_root = RootKey::from_seed(terms.cluster, terms.incarnation, &[101; 32]).unwrap();
     let new = new_root.sign_replacement(old.bundle(), now_s(), keys(&[(1, 4), (2, 2), (3, 3)]));
     let new = new.unwrap();
-    for (served, is_cut_off) in [(&old, false), (&new, true), (&old, false)] {
-        serve(&node, &[served]);
-        assert_eq!(start(&[&node], settings()).await.is_cut_off(), is_cut_off);
+    let is_cut_off = async |served: &[&SignedBundle]| {
+        serve(&node, served);
+        let is_cut_off = start(&[&node], settings()).await.is_cut_off();
         assert_eq!(start(&[&silent], settings()).await.is_cut_off(), is_cut_off);
-    }
+        is_cut_off
+    };
+    assert!(!is_cut_off(&[&old]).await);
+    assert!(is_cut_off(&[&new]).await);
+    // A node that a restore has left behind still serves the old chain.
+    assert!(is_cut_off(&[&old]).await);
+
+    let mark = folder.path().join("trust.json.cut-off");
+    let content = std::fs::read(&mark).unwrap();
+    let later = next(old.bundle(), &[(1, 5), (2, 2), (3, 3)], [2, 3]);
+    assert!(!is_cut_off(&[&old, &later]).await);
+    assert!(!mark.exists());
+    // A crash can undo the removal.
+    std::fs::write(&mark, content).unwrap();
+    assert!(!is_cut_off(&[&old, &later]).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use epoch_core::{Pins, StoredTrustError, TRUST_BYTES_MAX, Trust};
+use epoch_core::{BundleRank, Pins, StoredTrustError, TRUST_BYTES_MAX, Trust};
 use tempfile::NamedTempFile;
 
 /// Why the trust file cannot be used.
@@ -49,24 +49,39 @@ pub(super) fn save(trust: &Trust, path: &Path) -> io::Result<()> {
     replace(&resolved(path), &trust.to_json())
 }
 
-/// Whether the follower that last used this trust file was cut off.
-pub(super) fn load_cut_off(path: &Path) -> Result<bool, TrustFileError> {
+/// Whether the follower that last used this trust file was cut off while it trusted `bundle`.
+pub(super) fn load_cut_off(
+    bundle: Option<BundleRank>,
+    path: &Path,
+) -> Result<bool, TrustFileError> {
     let path = cut_off_mark(path);
-    path.try_exists()
-        .map_err(|error| TrustFileError::Unreadable { path, error })
+    match fs::read(&path) {
+        Ok(content) => Ok(content == cut_off_text(bundle).as_bytes()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(TrustFileError::Unreadable { path, error }),
+    }
 }
 
-/// Stores whether the follower is cut off. A removal is not flushed: if a crash undoes it, the next
-/// successful fetch repeats it.
-pub(super) fn save_cut_off(is_cut_off: bool, path: &Path) -> io::Result<()> {
-    let mark = cut_off_mark(path);
-    if is_cut_off {
-        return replace(&mark, "The cluster has a root key that no pin names.\n");
-    }
-    match fs::remove_file(mark) {
+/// Stores durably that the follower is cut off while it trusts `bundle`.
+pub(super) fn save_cut_off(bundle: Option<BundleRank>, path: &Path) -> io::Result<()> {
+    replace(&cut_off_mark(path), &cut_off_text(bundle))
+}
+
+/// Removes the mark. This needs no flush, because a mark counts only for the bundle that it names.
+pub(super) fn remove_cut_off(path: &Path) -> io::Result<()> {
+    match fs::remove_file(cut_off_mark(path)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
+}
+
+/// Returns the mark's content. It is compared after a restart, so it must never change.
+fn cut_off_text(bundle: Option<BundleRank>) -> String {
+    let last = bundle.map_or_else(
+        || "none".to_owned(),
+        |rank| format!("{}/{}", rank.incarnation, rank.sequence),
+    );
+    format!("The cluster has a root key that no pin names. Last trusted bundle: {last}\n")
 }
 
 /// Returns the path of the file that exists beside the trust file while the follower is cut off.

@@ -44,8 +44,9 @@ pub(super) fn check_pin(cluster: &dyn Cluster) -> Result<()> {
         return Ok(());
     }
     Err(Refusal::not_forwarded(
-        "the cluster has a new root key: the gateway's owner must get the new pin from the cluster's \
-         operator, add it to the setting pin, and reload the gateway",
+        "the cluster has a new root key, and the gateway has no bundle from it: add the new pin from the \
+         cluster's operator to the setting pin, and reload the gateway; if it has that pin, check \
+         that it reaches the cluster",
     ))
 }
 
