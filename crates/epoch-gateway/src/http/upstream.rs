@@ -18,9 +18,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
-use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderName, LOCATION};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Request, Response, StatusCode, Uri, Version};
+use percent_encoding::{CONTROLS, percent_encode};
 
 use self::pool::Pool;
 pub(crate) use self::pool::{Outgoing, Reply};
@@ -162,9 +163,11 @@ impl Upstream {
 
     /// Rewrites the URLs in `Location` and `Link`.
     fn point_at_gateway(&self, headers: &mut HeaderMap) {
+        // Servers also send bytes that are not ASCII. Percent-encoded, they name the same URL.
+        let encoded = |url: &HeaderValue| percent_encode(url.as_bytes(), CONTROLS).to_string();
         if let Some(location) = headers
             .get(LOCATION)
-            .and_then(|location| self.own_url(location.to_str().ok()?))
+            .and_then(|location| self.own_url(&encoded(location)))
         {
             set(headers, "location", location);
         }
@@ -178,7 +181,7 @@ impl Upstream {
                     &format!("<{}/", self.url),
                     &format!("<{}/", self.public_url),
                 );
-                *link = own.try_into().unwrap_or_else(|_| link.clone());
+                *link = own.into_bytes().try_into().unwrap_or_else(|_| link.clone());
             }
         }
     }
@@ -186,16 +189,19 @@ impl Upstream {
     /// Rewrites a URL of the upstream into the gateway's URL, so that no redirect bypasses the
     /// gateway. The scheme is ignored: behind a proxy, servers often name the wrong one.
     fn own_url(&self, location: &str) -> Option<String> {
-        let rest = match location.starts_with('/') {
+        let rest = match location.starts_with('/') && !location.starts_with("//") {
             true => location.strip_prefix(&self.prefix)?,
-            false => location
-                .split_once("://")?
-                .1
-                .strip_prefix(self.url.split_once("://")?.1)?,
+            false => without_scheme(location)?.strip_prefix(without_scheme(&self.url)?)?,
         };
         (rest.starts_with('/') && !rest.starts_with("//"))
             .then(|| format!("{}{rest}", self.public_url))
     }
+}
+
+/// Returns what follows the `//` of `http://host/path` or `//host/path`.
+fn without_scheme(url: &str) -> Option<&str> {
+    url.strip_prefix("//")
+        .or_else(|| Some(url.split_once("://")?.1))
 }
 
 pub(crate) fn is_event_stream(headers: &HeaderMap) -> bool {
@@ -223,5 +229,33 @@ fn strip(headers: &mut HeaderMap) {
         .collect::<Vec<_>>()
     {
         headers.remove(name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Settings;
+
+    #[test]
+    fn each_form_of_the_upstreams_url_points_at_the_gateway() {
+        let settings = "upstream = 'http://up:81'\npublic_url = 'https://gate'";
+        let upstream = Upstream::new(&Settings::parse(settings).unwrap()).unwrap();
+        for (name, sent, expected) in [
+            ("location", "http://up:81/a?n=é", "https://gate/a?n=%C3%A9"),
+            ("location", "//up:81/a", "https://gate/a"),
+            ("location", "/a?b=http://c/", "https://gate/a?b=http://c/"),
+            ("location", "//other/é", "//other/é"),
+            (
+                "link",
+                "<http://up:81/a>; title=\"é\"",
+                "<https://gate/a>; title=\"é\"",
+            ),
+        ] {
+            let mut headers = HeaderMap::new();
+            set(&mut headers, name, sent);
+            upstream.point_at_gateway(&mut headers);
+            assert_eq!(headers[name].as_bytes(), expected.as_bytes(), "{sent}");
+        }
     }
 }
