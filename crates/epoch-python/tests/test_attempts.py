@@ -81,7 +81,6 @@ async def test_async_blocks_are_stopped_whether_they_hold_or_wait(
 def test_a_replacement_before_the_barrier_is_named(
     client: epochd.Client, database_url: str, scope: str, task: str
 ) -> None:
-
     def lend_late() -> Any:
         retry(client, scope, task, db)
         return db
@@ -89,6 +88,9 @@ def test_a_replacement_before_the_barrier_is_named(
     db, pool = psycopg.connect(database_url), ConnectionPool(database_url, open=False)
     hold = client.grant(scope, task=task, attempt=1, barriers=[pool])
     with (
+        closing(db),
+        # A spare connection would overtake the late one on a busy machine.
+        mock.patch("epochd._pools._SPARE_AFTER_SECONDS", PATIENCE),
         mock.patch.object(pool, "connection", lend_late),
         pytest.raises(epochd.AttemptReplaced),
         hold,
