@@ -156,21 +156,27 @@ def test_a_writer_that_always_rolls_back_makes_way_for_the_others(
         assert not guarded.accepts(guarded.stolen)
 
 
+@pytest.mark.parametrize(("rollbacks", "is_reported"), [(4, False), (5, True)])
 def test_rollbacks_are_reported_and_hold_back_no_write_that_commits_the_import(
-    guarded: Guarded, scope: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    guarded: Guarded,
+    scope: str,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    rollbacks: int,
+    is_reported: bool,
 ) -> None:
     now = 0
     monkeypatch.setattr("epochd._courier.time", SimpleNamespace(monotonic=lambda: now))
     with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:
-        for _ in range(5):
+        for _ in range(rollbacks):
             assert "may still trust" not in caplog.text
             now += 300
             g.admit(db)
             db.rollback()
-        assert "keep rolling back" in caplog.text
         assert guarded.accepts(guarded.stolen)
         g.execute(db, "SELECT 1")
         assert not guarded.accepts(guarded.stolen)
+        assert ("keep rolling back" in caplog.text) == is_reported
 
 
 def test_an_importer_that_stays_in_the_way_is_reported(

@@ -113,7 +113,9 @@ class Courier:
         now = time.monotonic()
         return last.repeat_at <= now and (commits or last.makes_way_until <= now)
 
-    async def deliver(self, driver: Driver, database: str, native: Client, mark: int) -> str | None:
+    async def deliver(
+        self, driver: Driver, database: str, native: Client, mark: int, *, commits: bool
+    ) -> str | None:
         """Imports the chain in the open transaction. Returns it if the guard has changed."""
         delivery = self._delivery(database, mark)
         # Pause first, so that concurrent writers do not all deliver.
@@ -130,7 +132,7 @@ class Courier:
             pause = _PAUSE_SECONDS_UNDECIDED * ((1 << delivery.imports) - 1)
             delivery.makes_way_until = time.monotonic() + min(pause, _PAUSE_SECONDS_DELIVERED)
             delivery.repeat_at = 0
-            if delivery.imports >= _ROLLBACKS_QUIET:
+            if delivery.imports >= _ROLLBACKS_QUIET and not commits:
                 delivery.report(database, "the transactions that import them keep rolling back")
             delivery.importer = transaction
             delivery.imports += 1

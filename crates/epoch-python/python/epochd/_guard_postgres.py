@@ -204,10 +204,12 @@ class PostgresGuard(Guard):
             return
         if route not in courier.databases:
             await self._set_certificate()
-        if not courier.is_due(route, mark, commits=self._may_begin_again):
+        commits = self._may_begin_again
+        if not courier.is_due(route, mark, commits=commits):
             return
-        chain = await courier.deliver(self.driver, courier.databases[route], cluster.native, mark)
-        if chain is not None and self._may_begin_again:
+        database = courier.databases[route]
+        chain = await courier.deliver(self.driver, database, cluster.native, mark, commits=commits)
+        if chain is not None and commits:
             raise KeysImported
         self._delivered = chain
 

@@ -57,7 +57,6 @@ export async function fetchUnder(
 async function bodyOf(request: Request, signal: AbortSignal | null | undefined): Promise<Blob | undefined> {
   if (!request.body) return undefined;
   const body = signal ? request.body.pipeThrough(new TransformStream(), { signal }) : request.body;
-  // Return a Blob, because Node 20's `fetch` cannot follow a redirect with a body of plain bytes.
   return new Response(body).blob();
 }
 

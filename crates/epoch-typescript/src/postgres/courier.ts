@@ -90,7 +90,7 @@ export class Courier {
   }
 
   /** Imports the chain in the open transaction. Resolves to the imported text if the guard has changed. */
-  async deliver(query: Query, chain: ChainDocuments): Promise<string | undefined> {
+  async deliver(query: Query, chain: ChainDocuments, { commits }: { commits: boolean }): Promise<string | undefined> {
     const { newest, whole } = chain;
     const delivery = this.#delivery(chain);
     // Pause first, so that concurrent writes do not all deliver.
@@ -108,7 +108,7 @@ export class Courier {
       const pauseMs = PAUSE_MS_UNDECIDED * (2 ** delivery.imports - 1);
       delivery.makesWayUntilMs = nowMs() + Math.min(pauseMs, PAUSE_MS_DELIVERED);
       delivery.repeatAtMs = -Infinity;
-      if (delivery.imports >= ROLLBACKS_QUIET) {
+      if (delivery.imports >= ROLLBACKS_QUIET && !commits) {
         this.#report(delivery, 'the transactions that import them keep rolling back');
       }
       delivery.imports += 1;

@@ -245,8 +245,9 @@ export class Guard {
    */
   async #deliverBundles(): Promise<boolean> {
     const chain = await this.#lease.currentChain?.();
-    if (!chain || !this.#courier.isDue(chain, { commits: this.#circumstances.isEmpty === true })) return false;
-    const imported = await this.#courier.deliver(this.#query, chain);
+    const commits = this.#circumstances.isEmpty === true;
+    if (!chain || !this.#courier.isDue(chain, { commits })) return false;
+    const imported = await this.#courier.deliver(this.#query, chain, { commits });
     if (!imported || !(await this.#commitImport())) {
       this.#delivered = imported;
       return false;
