@@ -29,7 +29,7 @@ use crate::settings::{Settings, WrongSettings, is_url};
 
 pub(crate) enum Ledger {
     Sqlite(Committer),
-    Postgres(Pool),
+    Postgres(Box<Pool>),
 }
 
 impl Ledger {
@@ -43,7 +43,7 @@ impl Ledger {
             return opened.map(Self::Sqlite);
         }
         let pool = Pool::new(&place, settings.schema.as_deref()).context(WrongSettings)?;
-        let ledger = Self::Postgres(pool);
+        let ledger = Self::Postgres(Box::new(pool));
         let reached = match will_serve {
             // Also list the intents, as a version check. That fails if the guard lacks the
             // SQL step that records failed calls.
