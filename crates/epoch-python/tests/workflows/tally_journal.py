@@ -33,8 +33,11 @@ TABLES = """
         RETURN NULL;
     END $$;
     CREATE FUNCTION record_barrier() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-        PERFORM public.record('barrier', split_part(NEW.scope, '/', 2),
-            jsonb_build_object('epoch', NEW.epoch), NULL, NULL);
+        -- A write sets the column too, but to the same epoch.
+        IF NEW.epoch IS DISTINCT FROM OLD.epoch THEN
+            PERFORM public.record('barrier', split_part(NEW.scope, '/', 2),
+                jsonb_build_object('epoch', NEW.epoch), NULL, NULL);
+        END IF;
         RETURN NULL;
     END $$;
     CREATE CONSTRAINT TRIGGER journal AFTER UPDATE ON tally
