@@ -24,6 +24,13 @@ export function openQueue(name: string, prefix = 'bull'): Queue {
   return queue;
 }
 
+/** Returns a worker's options for a sandboxed processor. */
+export function sandbox(useWorkerThreads: boolean, env = process.env) {
+  // BullMQ gives each inherited `--inspect…` flag a port, which breaks the test runner's `--inspect-publish-uid`.
+  const options = { env, execArgv: [] };
+  return { useWorkerThreads, workerThreadsOptions: options, workerForkOptions: options };
+}
+
 /** Waits for the job's result, or for the reason of its last failure. */
 export async function outcomeOf(queue: Queue, job: Job): Promise<unknown> {
   await until(async () => ['completed', 'failed'].includes(await job.getState()));

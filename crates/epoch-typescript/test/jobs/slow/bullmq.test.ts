@@ -12,7 +12,7 @@ import { Gateway } from 'epochd/gateway';
 import { client, nodes } from '../../postgres/stage.js';
 import { until } from '../../support/cluster.js';
 import { warningsWith } from '../../support/warnings.js';
-import { connection, openQueue, outcomeOf } from '../bullmq.js';
+import { connection, openQueue, outcomeOf, sandbox } from '../bullmq.js';
 import { GATEWAY_URL, mails } from '../stage.js';
 
 /** Starts a worker in which each delivery acquires the job's scope, keeps it as stuck work would, and runs `then`. */
@@ -135,7 +135,8 @@ test("the processor still gets BullMQ's signal", async (t) => {
 for (const useWorkerThreads of [false, true]) {
   test(`a sandbox in a ${useWorkerThreads ? 'thread' : 'process'} has the same task and numbers`, async (t) => {
     const queue = openQueue(randomUUID());
-    const worker = new Worker(queue.name, resolve('test/jobs/programs/sandboxed.js'), { connection, useWorkerThreads });
+    const options = { connection, ...sandbox(useWorkerThreads) };
+    const worker = new Worker(queue.name, resolve('test/jobs/programs/sandboxed.js'), options);
     t.after(() => worker.close());
     const job = await queue.add('a', nodes.endpoints.join(), { attempts: 2 });
     assert.equal(await outcomeOf(queue, job), 'late');

@@ -11,6 +11,7 @@ import { Gateway } from 'epochd/gateway';
 import { client, nodes, opened, subject } from '../../postgres/stage.js';
 import { Proxy } from '../../support/proxy.js';
 import { warningsWith } from '../../support/warnings.js';
+import { sandbox } from '../bullmq.js';
 import { GATEWAY_URL, mails } from '../stage.js';
 import { oneTenantRetries, Tenants } from '../tenants.js';
 
@@ -21,7 +22,7 @@ for (const useWorkerThreads of [false, true]) {
     const tenants = new Tenants(t);
     const outcomeFor = async (tenant: number, TENANT: string) => {
       const env = { ...nodes.env, TENANT };
-      const worker = { useWorkerThreads, workerThreadsOptions: { env }, workerForkOptions: { env } };
+      const worker = sandbox(useWorkerThreads, env);
       const program = resolve('test/jobs/programs/sandboxed-tenant.js');
       return (await tenants.submit(tenant, program, { attempts: tenant === 0 ? 2 : 1 }, worker)).outcome();
     };
