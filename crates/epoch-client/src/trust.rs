@@ -243,7 +243,7 @@ impl SharedFollower {
                 }
             }
         }
-        // The same bundle again ends no cut-off: it may come from a node that a restore left behind.
+        // Only another bundle ends a cut-off. A node that a restore left behind still serves the old one.
         if self.rank() != before {
             self.set_cut_off(false).await;
         } else if is_cut_off && !succeeded {

@@ -189,19 +189,35 @@ impl Upstream {
     /// Rewrites a URL of the upstream into the gateway's URL, so that no redirect bypasses the
     /// gateway. The scheme is ignored: behind a proxy, servers often name the wrong one.
     fn own_url(&self, location: &str) -> Option<String> {
-        let rest = match location.starts_with('/') && !location.starts_with("//") {
-            true => location.strip_prefix(&self.prefix)?,
-            false => without_scheme(location)?.strip_prefix(without_scheme(&self.url)?)?,
+        let is_path = location.starts_with('/') && !location.starts_with("//");
+        let path = match is_path {
+            true => location.to_owned(),
+            false => {
+                let (host, path) = host_and_path(location)?;
+                let (own_host, _) = host_and_path(&self.url)?;
+                (host == own_host).then_some(path)?
+            }
         };
+        let rest = path.strip_prefix(&self.prefix)?;
         (rest.starts_with('/') && !rest.starts_with("//"))
             .then(|| format!("{}{rest}", self.public_url))
     }
 }
 
-/// Returns what follows the `//` of `http://host/path` or `//host/path`.
-fn without_scheme(url: &str) -> Option<&str> {
-    url.strip_prefix("//")
-        .or_else(|| Some(url.split_once("://")?.1))
+/// Splits `http://host/path` or `//host/path`. The host is in lower case and has no default port.
+/// The path includes the query.
+fn host_and_path(url: &str) -> Option<(String, String)> {
+    let rest = match url.strip_prefix("//") {
+        Some(rest) => rest,
+        None => url.split_once("://")?.1,
+    };
+    let (host, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let host = match host.rsplit_once(':') {
+        Some((name, "80" | "443")) => name,
+        _ => host,
+    };
+    let path = path.strip_prefix('/').unwrap_or(path);
+    Some((host.to_ascii_lowercase(), format!("/{path}")))
 }
 
 pub(crate) fn is_event_stream(headers: &HeaderMap) -> bool {
@@ -239,16 +255,19 @@ mod tests {
 
     #[test]
     fn each_form_of_the_upstreams_url_points_at_the_gateway() {
-        let settings = "upstream = 'http://up:81'\npublic_url = 'https://gate'";
+        let settings = "upstream = 'http://up'\npublic_url = 'https://gate'";
         let upstream = Upstream::new(&Settings::parse(settings).unwrap()).unwrap();
         for (name, sent, expected) in [
-            ("location", "http://up:81/a?n=é", "https://gate/a?n=%C3%A9"),
-            ("location", "//up:81/a", "https://gate/a"),
+            ("location", "http://up/a?n=é", "https://gate/a?n=%C3%A9"),
+            ("location", "//up/a", "https://gate/a"),
             ("location", "/a?b=http://c/", "https://gate/a?b=http://c/"),
+            ("location", "HTTP://UP:80/A", "https://gate/A"),
+            ("location", "https://up:443?a", "https://gate/?a"),
+            ("location", "http://up:81/a", "http://up:81/a"),
             ("location", "//other/é", "//other/é"),
             (
                 "link",
-                "<http://up:81/a>; title=\"é\"",
+                "<http://up/a>; title=\"é\"",
                 "<https://gate/a>; title=\"é\"",
             ),
         ] {
