@@ -11,6 +11,7 @@ use std::cmp::Ordering;
 
 use crate::certificate::Certificate;
 use crate::fence::Fence;
+use crate::id::{Epoch, Incarnation};
 use crate::intent::{Intent, IntentRecord};
 use crate::name::Scope;
 use crate::refusal::Refusal;
@@ -117,20 +118,50 @@ pub fn decide<'a>(write: &ProposedWrite<'a>) -> Decision<'a> {
 /// Decides whether a barrier raises the fence. Accepts a holderless certificate too.
 #[must_use]
 pub fn decide_advance(scope: &Scope, fence: Option<&Fence>, certificate: &Certificate) -> Advance {
+    let presented = certificate.fence();
+    let stored = fence.map(|fence| FenceRank {
+        incarnation: fence.incarnation,
+        epoch: fence.epoch,
+        // Position, holder and grant hash must all match.
+        is_same_grant: fence == presented,
+    });
+    match rises(scope, stored, certificate) {
+        Ok(true) => Advance::Raise(presented.clone()),
+        Ok(false) => Advance::Unchanged,
+        Err(refusal) => Advance::Refuse(refusal),
+    }
+}
+
+/// What the ordering rule needs to know of a stored fence, in whichever form it is stored.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FenceRank {
+    pub(crate) incarnation: Incarnation,
+    pub(crate) epoch: Epoch,
+    /// Whether the fence belongs to the presented certificate's grant.
+    pub(crate) is_same_grant: bool,
+}
+
+/// The ordering rule. Returns true if the certificate is above the fence, and false if its own
+/// grant is at the fence.
+pub(crate) fn rises(
+    scope: &Scope,
+    fence: Option<FenceRank>,
+    certificate: &Certificate,
+) -> Result<bool, Refusal> {
     if certificate.scope() != scope {
-        return Advance::Refuse(Refusal::ScopeDiffers {
+        return Err(Refusal::ScopeDiffers {
             resource: scope.clone(),
             certificate: certificate.scope().clone(),
         });
     }
     let presented = certificate.fence();
     let Some(fence) = fence else {
-        return Advance::Raise(presented.clone());
+        return Ok(true);
     };
     match presented.incarnation.cmp(&fence.incarnation) {
-        Ordering::Greater => return Advance::Raise(presented.clone()),
+        Ordering::Greater => return Ok(true),
         Ordering::Less => {
-            return Advance::Refuse(Refusal::IncarnationVoid {
+            return Err(Refusal::IncarnationVoid {
                 presented: presented.incarnation,
                 fence: fence.incarnation,
             });
@@ -138,15 +169,14 @@ pub fn decide_advance(scope: &Scope, fence: Option<&Fence>, certificate: &Certif
         Ordering::Equal => {}
     }
     match presented.epoch.cmp(&fence.epoch) {
-        Ordering::Greater => Advance::Raise(presented.clone()),
-        Ordering::Less => Advance::Refuse(Refusal::Superseded {
+        Ordering::Greater => Ok(true),
+        Ordering::Less => Err(Refusal::Superseded {
             presented: presented.epoch,
             fence: fence.epoch,
             intent_recorded: false,
         }),
-        // Position, holder and grant hash must all match.
-        Ordering::Equal if presented == fence => Advance::Unchanged,
-        Ordering::Equal => Advance::Refuse(Refusal::Forked {
+        Ordering::Equal if fence.is_same_grant => Ok(false),
+        Ordering::Equal => Err(Refusal::Forked {
             epoch: presented.epoch,
         }),
     }

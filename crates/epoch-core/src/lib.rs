@@ -6,7 +6,8 @@
 //!
 //! A resource keeps a [`Verifier`]. Its public keys come from a plain key set, or from trust
 //! bundles that chain back to a pinned root. The verifier turns a token into a [`Certificate`]. The
-//! resource then calls [`decide()`] for each write, inside its own atomic step.
+//! resource then calls [`decide()`] for each write, inside its own atomic step. A resource without
+//! intents and revisions can call [`admit`] instead, and store one [`FenceText`] for each scope.
 //!
 //! # Example
 //!
@@ -85,7 +86,7 @@
 //!
 //! | Subject | Files |
 //! | --- | --- |
-//! | The fencing decision | `decide.rs` admits, replays or refuses a write; the PostgreSQL guard repeats it in SQL. It compares a fence (`fence.rs`) and an intent (`intent.rs`). `refusal.rs` has its refusals, and `barrier.rs` barriers and their receipts. |
+//! | The fencing decision | `decide.rs` admits, replays or refuses a write; the PostgreSQL guard repeats it in SQL. It compares a fence (`fence.rs`) and an intent (`intent.rs`). `fence_text.rs` applies the same rule to a fence that is stored as one text. `refusal.rs` has the refusals, and `barrier.rs` barriers and their receipts. |
 //! | Certificates | `claims.rs` and `validity.rs` have the claims. `verify.rs` checks the signatures, `verify/claims.rs` the claims, and `verify/error.rs` lists what can fail. The result is in `certificate.rs`. `cached_verifier.rs` remembers results. |
 //! | Trust | `pin.rs` is a resource's trust anchor, and `pins.rs` a list of them. `bundle.rs` is a trust bundle, `signed_bundle.rs` says who must sign it, and `trust.rs` how a verifier adopts it; `trust_error.rs` has their errors. `trust/stored.rs` keeps trust across restarts. |
 //! | Other signed texts | Operators' statements (`statement.rs`), and nodes' offers of new keys (`key_offer.rs`). |
@@ -95,7 +96,7 @@
 //! | Error reasons | `reason.rs` lists the reasons of the whole system. A new reason also needs its codes in `epoch-proto`. |
 //! | Parsing | `jws.rs` parses all signed texts, `json.rs` refuses duplicate keys, and `fields.rs` reads typed members. `encoding.rs` has base64url and SHA-256, and `text.rs` reads text input. |
 //! | Locks | `sync.rs` |
-//! | Tests | Fixtures (`testing.rs`), vectors for other languages (`golden.rs`, `golden_trust.rs`), and damaged input (`mutation.rs`). |
+//! | Tests | Fixtures (`testing.rs`), vectors for other languages (`golden.rs`, `golden_fences.rs`, `golden_trust.rs`), and damaged input (`mutation.rs`). |
 //!
 //! Architecture invariants:
 //!
@@ -117,6 +118,7 @@ mod decide;
 mod encoding;
 pub mod epoch_time;
 mod fence;
+mod fence_text;
 mod fields;
 mod grant_handle;
 mod grants_digest;
@@ -153,6 +155,8 @@ mod verify;
 #[cfg(test)]
 mod golden;
 #[cfg(test)]
+mod golden_fences;
+#[cfg(test)]
 mod golden_trust;
 #[cfg(test)]
 mod mutation;
@@ -171,6 +175,7 @@ pub use claims::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, Claims, ClaimsError, TOKEN_B
 pub use decide::Attempt;
 pub use decide::{Advance, Decision, ProposedWrite, Verdict, decide, decide_advance};
 pub use fence::{Fence, Grant};
+pub use fence_text::{FENCE_TEXT_BYTES, FenceText, FenceTextError, admit, admit_barrier};
 pub use fields::FieldError;
 pub use grant_handle::{GRANT_HANDLE_BYTES_MAX, GrantHandle, GrantHandleError};
 pub use grants_digest::GrantsDigest;

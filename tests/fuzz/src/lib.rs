@@ -35,7 +35,7 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 31] = [
+pub const TARGETS: [(&str, FuzzTarget); 32] = [
     ("address_file", epochd_consensus::fuzz_address_file),
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
@@ -44,6 +44,7 @@ pub const TARGETS: [(&str, FuzzTarget); 31] = [
     ("cluster_name", stored::cluster_name),
     ("database_url", stored::database_url),
     ("enrolment", signed::enrolment),
+    ("fence_text", stored::fence_text),
     ("gateway", epoch_gateway::fuzz::parse),
     ("grant_handle", stored::grant_handle),
     ("grpc", requests::grpc),

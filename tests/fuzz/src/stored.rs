@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use epoch_core::{GrantHandle, KeySet, RootKey, Trust, to_utf8};
+use epoch_core::{FENCE_TEXT_BYTES, FenceText, GrantHandle, KeySet, RootKey, Trust, to_utf8};
 use epoch_guard::document;
 use epoch_guard::object::Listing;
 use epoch_guard::postgres::split_hosts;
@@ -91,6 +91,16 @@ pub(crate) fn join_token(input: &[u8]) -> bool {
         return false;
     };
     assert_eq!(JoinToken::parse(&token.to_text()).ok(), Some(token));
+    true
+}
+
+/// A resource's stored fence. Each fence has exactly one text.
+pub(crate) fn fence_text(input: &[u8]) -> bool {
+    let Ok(fence) = String::from_utf8_lossy(input).parse::<FenceText>() else {
+        return false;
+    };
+    assert_eq!(input.len(), FENCE_TEXT_BYTES);
+    assert_eq!(fence.to_string().as_bytes(), input);
     true
 }
 

@@ -56,6 +56,16 @@ fn handles() -> [Sample; 3] {
     ]
 }
 
+fn fence_texts() -> [Sample; 2] {
+    let text = |epoch| {
+        format!("0199c82c-c000-7000-8000-000000000002:{epoch}:00112233445566778899aabbccddeeff")
+    };
+    [
+        sample("fence_text", "valid-padded", text("0000000000000042")),
+        sample("fence_text", "refused-signed", text("+000000000000042")),
+    ]
+}
+
 pub(crate) fn all() -> Vec<Sample> {
     let mut all = certificates();
     all.extend(bundles());
@@ -63,6 +73,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(proofs());
     all.extend(files());
     all.extend(fences());
+    all.extend(fence_texts());
     all.extend(handles());
     let cluster = Uuid::from_u128(1);
     let incarnation = Uuid::from_u128(2);
