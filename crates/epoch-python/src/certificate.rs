@@ -1,10 +1,10 @@
-//! The fencing decision, for the guard whose SQL runs in Python.
+//! The fencing decision, for the guard whose SQL runs in Python, and for users' own resources.
 
 use std::error::Error;
 
 use epoch_core::{
-    Advance, Epoch, Fence, Grant, Intent, IntentRecord, PayloadDigest, Position, ProposedWrite,
-    Reason, Refusal, Scope, Verdict, decide, decide_advance,
+    Advance, Epoch, Fence, FenceText, Grant, Intent, IntentRecord, PayloadDigest, Position,
+    ProposedWrite, Reason, Refusal, Scope, Verdict, admit, admit_barrier, decide, decide_advance,
 };
 use pyo3::prelude::*;
 
@@ -67,6 +67,20 @@ pub(crate) struct NativeCertificate(pub(crate) epoch_core::Certificate);
 
 #[pymethods]
 impl NativeCertificate {
+    fn scope(&self) -> &str {
+        self.0.scope().as_str()
+    }
+
+    /// Applies the fencing rule to a stored text, and returns the text to store. Only for a
+    /// certificate from `NativeVerifier`, which has compared its scope with the resource's.
+    fn admit(&self, stored: Option<&str>, is_barrier: bool) -> Result<String, ErrorDetail> {
+        let stored = stored.map(str::parse::<FenceText>).transpose();
+        let stored = stored.map_err(ErrorDetail::damaged_fence)?;
+        let rule = if is_barrier { admit_barrier } else { admit };
+        let fence = rule(self.0.scope(), stored.as_ref(), &self.0);
+        Ok(fence.map_err(|refusal| self.refused(&refusal))?.to_string())
+    }
+
     /// Returns the columns that the fence has after this certificate has raised it.
     fn fence(&self) -> FenceColumns {
         let fence = self.0.fence();
@@ -163,9 +177,7 @@ impl NativeCertificate {
 
     /// Builds a refusal with the same fields as a refusal from the PostgreSQL guard.
     pub(crate) fn refused(&self, refusal: &Refusal) -> ErrorDetail {
-        let failure = ErrorDetail::refused(refusal.reason(), refusal)
-            // The refusal's message already ends with the next step.
-            .with("next_step", "")
+        let failure = ErrorDetail::from(refusal)
             .with("holder", self.0.grant().map(|grant| grant.holder.as_str()))
             .with("incarnation", self.0.incarnation().to_string())
             .with("epoch", self.0.epoch().get());

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Endpoint, OpenOptions, Options, Tls, Token};
-use epoch_core::{Holder, error_chain, trimmed};
+use epoch_core::{Holder, Pins, error_chain, trimmed};
 use futures::FutureExt as _;
 use pyo3::prelude::*;
 
@@ -26,7 +26,7 @@ type FollowedChain = (Option<u64>, Option<String>);
 
 /// The attributes of `epochd._settings.Settings` that are needed here.
 #[derive(FromPyObject)]
-struct ConnectArguments {
+pub(crate) struct ConnectArguments {
     endpoints: Vec<String>,
     holder: String,
     deadline: f64,
@@ -45,6 +45,19 @@ struct PemFile {
 }
 
 impl ConnectArguments {
+    /// Makes a client, which connects when it is first used. Call this within a runtime.
+    pub(crate) fn connect(&self) -> Result<epoch_client::Client, ErrorDetail> {
+        let endpoints = self.endpoints.iter().map(|text| text.parse());
+        let endpoints: Result<Vec<Endpoint>, _> = endpoints.collect();
+        let endpoints = endpoints.map_err(ErrorDetail::usage)?;
+        Ok(epoch_client::Client::connect(endpoints, self.options()?)?)
+    }
+
+    pub(crate) fn pins(&self) -> Result<Option<Pins>, ErrorDetail> {
+        let pins = self.pin.as_deref().map(str::parse).transpose();
+        pins.map_err(ErrorDetail::usage)
+    }
+
     fn holder(&self, default: &str) -> Result<HolderName, ErrorDetail> {
         let is_default = self.holder.is_empty();
         let name = Holder::parse(if is_default { default } else { &self.holder });
@@ -98,18 +111,14 @@ impl NativeClient {
         settings: ConnectArguments,
         default_holder: &str,
     ) -> Result<Self, ErrorDetail> {
-        let endpoints = settings.endpoints.iter().map(|text| text.parse());
-        let endpoints: Result<Vec<Endpoint>, _> = endpoints.collect();
-        let endpoints = endpoints.map_err(ErrorDetail::usage)?;
-        let pins = settings.pin.as_deref().map(str::parse).transpose();
         let running = runtime.0.get()?;
         let _in_runtime = running.runtime.enter();
         Ok(Self(PerProcess::new(Arc::new(SharedNativeClient {
-            client: epoch_client::Client::connect(endpoints, settings.options()?)?,
+            client: settings.connect()?,
             holder: settings.holder(default_holder)?,
             mailbox: Arc::clone(&running.mailbox),
             runtime: running.runtime.handle().clone(),
-            trust: Mutex::new(ClientTrust::new(pins.map_err(ErrorDetail::usage)?)),
+            trust: Mutex::new(ClientTrust::new(settings.pins()?)),
         }))))
     }
 

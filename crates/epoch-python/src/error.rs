@@ -4,7 +4,7 @@
 use std::fmt::Display;
 
 use epoch_client::{Error, ErrorKind, GrantHandle, GrantLoss};
-use epoch_core::Reason;
+use epoch_core::{Reason, Refusal};
 use epoch_guard::object::ObjectError;
 use pyo3::create_exception;
 use pyo3::exceptions::PyException;
@@ -44,6 +44,10 @@ impl ErrorDetail {
         Self::new(None, Some(reason), &message.to_string(), reason.next_step())
     }
 
+    pub(crate) fn damaged_fence(error: impl Display) -> Self {
+        Self::new(Some("damaged fence"), None, &error.to_string(), "")
+    }
+
     pub(crate) fn lost(grant: &epoch_client::Grant, loss: GrantLoss) -> Self {
         let reason = match loss {
             GrantLoss::Session(_) | GrantLoss::Released => Reason::SessionExpired,
@@ -69,6 +73,11 @@ impl ErrorDetail {
             .with("scope", scope)
             .with("epoch", epoch)
             .with("handle_ended", true)
+    }
+
+    /// Chooses the exception's class, as `kind` does in [`new`](Self::new).
+    pub(crate) fn of_kind(self, kind: &str) -> Self {
+        self.with("kind", kind)
     }
 
     pub(crate) fn with(mut self, field: &str, value: impl Into<Value>) -> Self {
@@ -108,6 +117,13 @@ impl From<Error> for ErrorDetail {
             Some(number) => detail.with("replaced_by", number.get()),
             None => detail,
         }
+    }
+}
+
+impl From<&Refusal> for ErrorDetail {
+    fn from(refusal: &Refusal) -> Self {
+        // The refusal's message already ends with the next step.
+        Self::new(None, Some(refusal.reason()), &refusal.to_string(), "")
     }
 }
 

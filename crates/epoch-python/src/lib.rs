@@ -15,6 +15,7 @@
 //! | The client | `client.rs` wraps `epoch-client`. `cluster.rs` has its connection, `trust.rs` the cluster's keys, and `holder.rs` the holder's name. |
 //! | A grant | `lease.rs`, from the acquire to the close. `attempt.rs` parses its task and attempt, and `steps.rs` resumes a detached grant. |
 //! | Guards | `certificate.rs` decides for the SQLite guard. `objects.rs` guards buckets and folders, and `transfer.rs` streams their content. |
+//! | A user's own resource | `verifier.rs` follows the trust bundles and verifies. `certificate.rs` applies the fencing rule. |
 //! | Records | `records.rs` |
 //! | Errors | `error.rs` |
 //!
@@ -30,6 +31,7 @@
 //! | Grants | The grant (`_grant.py`), the caller's current ones (`_current.py`), barriers (`_barriers.py`), their connections from a pool (`_pools.py`) and scope templates (`_template.py`). |
 //! | Guarded writes | One write (`_write.py`) on any database (`_guard.py`), on PostgreSQL (`_guard_postgres.py`, `_fence_wait.py`) and on SQLite (`_guard_sqlite.py`, set up by `sqlite.py`). A write of one statement (`_guard_execute.py`, `_one_statement.py`). Admitted transactions (`_transactions.py`), their outcomes (`_commits.py`), verifying in this process (`_verify.py`), and the delivery of trust bundles to PostgreSQL (`_courier.py`). |
 //! | Database drivers | One file each, such as `_drivers/psycopg.py`. `_drivers/base.py` is their interface, and `_drivers/__init__.py` picks one. |
+//! | A user's own resource | The verifier and the fencing rule (`_verifier.py`). |
 //! | Records | Reading, listing and writing them (`_records.py`). |
 //! | Objects | A bucket or folder (`_objects/store.py`), a holder's objects (`_objects/granted.py`), and their content (`_objects/transfer.py`). |
 //! | Gateways | HTTP (`_gateway/http.py`, `_gateway/http_clients.py`), MCP (`_gateway/mcp.py`, `_gateway/tools.py`), and one file for each agent framework, such as `_gateway/langchain.py`. `_guesses.py` guesses which tool call is a retry. |
@@ -59,10 +61,11 @@ mod steps;
 mod sync;
 mod transfer;
 mod trust;
+mod verifier;
 
 use std::collections::BTreeMap;
 
-use epoch_core::{IntentId, Scope};
+use epoch_core::{IntentId, Reason, Scope};
 use epoch_guard::{postgres, sqlite_format};
 use pyo3::prelude::*;
 
@@ -81,6 +84,12 @@ fn parse_duration(name: &str, text: &str) -> Result<f64, ErrorDetail> {
 #[pyfunction]
 fn lease_clock() -> f64 {
     epoch_clock::boot().as_secs_f64()
+}
+
+/// Returns the HTTP status of a reason, or `None` if the reason is unknown.
+#[pyfunction]
+fn http_status(reason: &str) -> Option<u16> {
+    Reason::parse(reason).map(epoch_proto::http_status)
 }
 
 #[pyfunction]
@@ -115,6 +124,9 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<runtime::NativeRuntime>()?;
     module.add_class::<runtime::Tripwire>()?;
     module.add_class::<transfer::ObjectTransfer>()?;
+    module.add_class::<verifier::NativeVerifier>()?;
+    module.add_function(wrap_pyfunction!(verifier::check_verifier, module)?)?;
+    module.add_function(wrap_pyfunction!(http_status, module)?)?;
     module.add_function(wrap_pyfunction!(parse_duration, module)?)?;
     module.add_function(wrap_pyfunction!(attempt::check_attempt, module)?)?;
     module.add_function(wrap_pyfunction!(attempt::task_intent, module)?)?;

@@ -17,11 +17,13 @@ from ._errors import (
     Denied,
     EpochForked,
     Error,
+    FenceDamaged,
     GrantLost,
     IncarnationVoid,
     IntentReused,
     NotForwarded,
     NotReady,
+    NoTrustBundle,
     ObjectNotFound,
     Refused,
     RevisionMismatch,
@@ -40,6 +42,7 @@ from ._objects.granted import Objects
 from ._objects.store import Listing, ObjectContent, ObjectInfo, ObjectReader, ObjectStore, Swept
 from ._records import Record, RecordChange, RecordInfo
 from ._template import scope
+from ._verifier import Certificate, Verifier, admit
 from ._write import Admission, Executed
 
 __version__ = _native.VERSION
@@ -49,12 +52,14 @@ __all__ = [
     "AttemptReplaced",
     "CallInDoubt",
     "CallInFlight",
+    "Certificate",
     "CertificateInvalid",
     "Client",
     "Denied",
     "EpochForked",
     "Error",
     "Executed",
+    "FenceDamaged",
     "Gateway",
     "Grant",
     "GrantLost",
@@ -63,6 +68,7 @@ __all__ = [
     "IntentReused",
     "Listing",
     "Lost",
+    "NoTrustBundle",
     "NotForwarded",
     "NotReady",
     "ObjectContent",
@@ -81,6 +87,8 @@ __all__ = [
     "Swept",
     "Unavailable",
     "UsageError",
+    "Verifier",
+    "admit",
     "attempt",
     "connect",
     "current_grant",

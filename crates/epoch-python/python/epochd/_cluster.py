@@ -16,9 +16,30 @@ from ._errors import translated
 from ._reply import Reply
 from ._settings import Settings
 
-#: A list with the endpoints of each running `epochd.testing` cluster. If it is not empty, all
-#: clients use its last entry instead of their own endpoints.
-redirects: list[list[str]] = []
+
+@dataclasses.dataclass(frozen=True)
+class Redirect:
+    """A running `epochd.testing` cluster."""
+
+    endpoints: list[str]
+    pin: str
+
+    def applied(self, settings: Settings) -> Settings:
+        """Returns `settings` with this cluster's endpoints, and without credentials or a pin."""
+        return dataclasses.replace(
+            settings,
+            endpoints=self.endpoints,
+            token=None,
+            token_file=None,
+            ca=None,
+            identity=None,
+            pin=None,
+        )
+
+
+#: If this list is not empty, all clients and verifiers use its last entry instead of their own
+#: cluster.
+redirects: list[Redirect] = []
 
 
 class Cluster:
@@ -108,16 +129,8 @@ class Cluster:
 
         This is never undone, so that a thread that outlives the tests cannot reach a real cluster.
         """
-        if redirects and self.endpoints is not redirects[-1]:
-            self._settings = dataclasses.replace(
-                self._settings,
-                endpoints=redirects[-1],
-                token=None,
-                token_file=None,
-                ca=None,
-                identity=None,
-                pin=None,
-            )
+        if redirects and self.endpoints is not redirects[-1].endpoints:
+            self._settings = redirects[-1].applied(self._settings)
 
     def _make(self) -> tuple[Calls, _native.Client, list[str]]:
         settings, holder = self._settings, f"{socket.gethostname()}:{os.getpid()}"

@@ -95,13 +95,42 @@ class GrantLost(Error, RuntimeError):
 
 
 class Refused(Error):
-    """The guard refused the write, and the whole transaction was rolled back."""
+    """A guard refused the write, and the whole transaction was rolled back.
+
+    `Verifier` and `admit` raise this error too. A resource answers it with `status`, `headers` and
+    `problem`, which are those of `epoch-gateway`.
+    """
 
     #: Whether the refusal is in the guard's table of refusals.
     recorded = False
     #: The intent id and the payload of the refused write.
     intent: str | None = None
     payload: bytes | str | None = None
+
+    @property
+    def status(self) -> int:
+        """The HTTP status of the answer."""
+        return _native.http_status(self.reason or "") or 500
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The answer's headers. A worker's client recognises a refusal by `epoch-reason`."""
+        headers = {"content-type": "application/problem+json", "epoch-reason": self._sent_reason}
+        return {**headers, "retry-after": "1"} if self.retryable else headers
+
+    @property
+    def problem(self) -> dict[str, Any]:
+        """The answer's body, to be sent as JSON."""
+        # The worker's client adds its own advice to the original message.
+        detail = self.detail.get("message") or str(self).removeprefix(f"{self.reason}: ")
+        problem = {"status": self.status, "reason": self._sent_reason, "detail": detail}
+        if self.reason == "EPOCH_SUPERSEDED":
+            problem["intent_recorded"] = bool(self.detail.get("intent_recorded"))
+        return problem
+
+    @property
+    def _sent_reason(self) -> str:
+        return self.reason or "INTERNAL"
 
 
 class Superseded(Refused, GrantLost):
@@ -170,13 +199,23 @@ class NotForwarded(Unavailable):
     """The gateway cannot serve now, and has sent nothing to its upstream."""
 
 
+class NoTrustBundle(Refused, NotForwarded):
+    """A `Verifier` lacks the trust bundle to judge a certificate, which may well be valid."""
+
+
+class FenceDamaged(Error):
+    """A stored fence is not a text that `admit` has returned. Repair the store; do not write."""
+
+
 class ObjectNotFound(Error, LookupError):
     """The scope has no object with this key, or below this prefix."""
 
 
 _BY_KIND: dict[str | None, type[Error]] = {
+    "damaged fence": FenceDamaged,
     "in doubt": CallInDoubt,
     "lost": GrantLost,
+    "no bundle": NoTrustBundle,
     "no object": ObjectNotFound,
     "not ready": NotReady,
     "refused": Refused,

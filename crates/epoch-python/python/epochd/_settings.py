@@ -50,6 +50,16 @@ class Settings:
 
 
 @dataclass(frozen=True)
+class VerifierSettings:
+    """The validated arguments of `Verifier`."""
+
+    cluster: Settings
+    audience: str | None
+    signatures: int
+    trust_file: str | None
+
+
+@dataclass(frozen=True)
 class GrantArguments:
     """The arguments of `Client.grant` or `Client.resume`. Durations are seconds."""
 
@@ -145,6 +155,18 @@ def path(name: str, given: Path | None) -> str | None:
     found = _variable(name.upper()) if given is None else os.fsdecode(given)
     # The path is made absolute, because the file is read again later, perhaps after a chdir.
     return None if found is None else os.path.abspath(os.path.expanduser(found))
+
+
+def trust_file(given: Path) -> str:
+    """Checks that the file can be stored. A later failure to store it would go unnoticed."""
+    found = str(path("trust_file", given))
+    folder = os.path.dirname(os.path.realpath(found))
+    if not os.path.isdir(folder) or not os.access(folder, os.W_OK):
+        raise UsageError(
+            f"trust_file cannot be stored in {folder!r}; create that folder, and let this user "
+            "write to it"
+        )
+    return found
 
 
 def pem_file(name: str, given: Path | None) -> PemFile | None:

@@ -9,6 +9,7 @@ from time import sleep
 from typing import Any, Callable
 
 from .. import _settings
+from .._cluster import Redirect
 from .._errors import Unavailable, UsageError
 from .._session import Session, all_sessions
 from .._settings import Duration, seconds, texts, whole
@@ -22,9 +23,9 @@ _POLL_SECONDS = 0.01
 class Cluster:
     """Starts a cluster on free ports, in a temporary folder. Use `with`, or call `stop`.
 
-    With `redirect`, every client of this process uses this cluster, whatever endpoints and
-    credentials it was given. Child processes then inherit `env` in place of the developer's
-    variables.
+    With `redirect`, every client and verifier of this process uses this cluster, whatever
+    endpoints, pin and credentials it was given. Child processes then inherit `env` in place of the
+    developer's variables.
     """
 
     def __init__(self, *, nodes: int = 1, redirect: bool = True) -> None:
@@ -50,7 +51,7 @@ class Cluster:
         self._process_id = os.getpid()
         self._cleanup = ExitStack()
         if redirect:
-            self._cleanup.enter_context(redirected(self.endpoints, self.env))
+            self._cleanup.enter_context(redirected(Redirect(self.endpoints, self.pin), self.env))
         self._cleanup.callback(self._dev.stop)
 
     def expire(self, scope: str, *, unaware: bool = False) -> None:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
-from .._cluster import redirects
+from .._cluster import Redirect, redirects
 
 #: The variables that name a cluster, its credentials, a grant, a guard's database or a ledger.
 _OF_A_CLUSTER = re.compile(
@@ -22,17 +22,17 @@ _layers: list[Mapping[str, str]] = []
 
 
 @contextmanager
-def redirected(endpoints: list[str], variables: Mapping[str, str]) -> Iterator[None]:
-    """Redirects clients to `endpoints` during the block. Nested blocks may end in any order."""
+def redirected(cluster: Redirect, variables: Mapping[str, str]) -> Iterator[None]:
+    """Redirects clients to `cluster` during the block. Nested blocks may end in any order."""
     if not redirects:
         _layers[:] = [_current()]
-    redirects.append(endpoints)
+    redirects.append(cluster)
     _layers.append(variables)
     apply_variables()
     try:
         yield
     finally:
-        redirects.remove(endpoints)
+        redirects.remove(cluster)
         _layers.remove(variables)
         apply_variables()
 

@@ -1,0 +1,35 @@
+"""Uses a verifier as a preloading server does, and exits while another still waits for a fetch.
+
+usage: forks_verifier.py TOKEN SCOPE SILENT_ENDPOINT
+"""
+
+import os
+import sys
+import threading
+import warnings
+from contextlib import suppress
+
+import epochd
+from epochd._calls import has_started
+
+token, scope, silent = sys.argv[1:]
+verifier = epochd.Verifier()
+assert not has_started(), "the constructor has started a thread"
+warnings.filterwarnings("ignore", "This process .* is multi-threaded")
+
+# The first child is forked before the verifier's first use, and the second one after it.
+for _ in range(2):
+    if (child := os.fork()) == 0:
+        verifier.verify(token, scope)
+        sys.exit()
+    assert os.waitpid(child, 0)[1] == 0
+    verifier.verify(token, scope)
+
+
+def wait_in_vain() -> None:
+    with suppress(epochd.NoTrustBundle):
+        epochd.Verifier(endpoints=silent).verify(token, scope)
+
+
+threading.Thread(target=wait_in_vain, daemon=True).start()
+verifier.verify(token, scope)
