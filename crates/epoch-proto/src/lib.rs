@@ -64,6 +64,10 @@ pub mod raft {
 /// The public API's descriptors, for reflection.
 pub const PUBLIC_DESCRIPTORS: &[u8] = include_bytes!("generated/public.bin");
 
+/// The descriptors of `google.rpc.ErrorInfo`, for reflection. A client without generated code, such
+/// as grpcurl, needs them to show a refusal's reason.
+pub const ERROR_DESCRIPTORS: &[u8] = tonic_types::pb::FILE_DESCRIPTOR_SET;
+
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;

@@ -64,6 +64,12 @@ impl ApiError {
         Self::verbatim(Reason::InvalidArgument, message).with_detail("field", field)
     }
 
+    /// Returns the name of the request's field that is at fault, if there is one.
+    pub(crate) fn faulty_field(&self) -> Option<&str> {
+        let detail = self.details.iter().find(|(name, _)| name == "field");
+        detail.map(|(_, field)| field.as_str())
+    }
+
     pub(crate) fn not_leader() -> Self {
         Self::new(Reason::NoLeader, "this node does not lead any more")
     }

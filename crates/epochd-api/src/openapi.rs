@@ -16,6 +16,8 @@ use crate::transport::http::NDJSON;
 
 const JSON: &str = "application/json";
 const DESCRIPTION: &str = "Issues epochs: fencing tokens that only ever rise. Any node takes any call. \
+    Open a session, keep it alive, and acquire scopes with its id. A certificate expires after 12 hours: \
+    /v1/certify issues a fresh one. \
     After a time-out or a 503 the outcome is unknown: send the same call again, with the same ids. \
     Requests may also use protobuf's JSON: names in camel case, numbers in quotes, null for a default.";
 

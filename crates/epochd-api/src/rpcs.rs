@@ -262,6 +262,7 @@ pub(crate) fn json_routes() -> Router<Api> {
         .route(LOSSES.name, get(http::losses))
         .route(LOSSES_OF_MANY.name, post(http::losses_of_many))
         .route(KEEP_ALIVE_MANY, post(http::keep_alive_many))
+        .route("/", get(http::index))
         .route(OPENAPI, get(http::openapi))
         .route(JWKS, get(http::jwks))
         .route(LIVE, get(|| async { "ok" }))

@@ -254,6 +254,7 @@ impl Server {
         let reflection = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(epoch_proto::PUBLIC_DESCRIPTORS)
             .register_encoded_file_descriptor_set(epoch_proto::batch::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(epoch_proto::ERROR_DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .build_v1()?;
         let (reporter, health) = tonic_health::server::health_reporter();

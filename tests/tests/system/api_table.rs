@@ -14,7 +14,8 @@ use serde_json::json;
 const DOCUMENT: &str = include_str!("../../../crates/epochd/docs/reference/api.md");
 const ERRORS: &str = include_str!("../../../crates/epochd/docs/reference/errors.md");
 /// Routes that no proto describes.
-const PLAIN: [(&str, &str); 7] = [
+const PLAIN: [(&str, &str); 8] = [
+    ("GET", "/"),
     ("GET", "/.well-known/jwks.json"),
     ("GET", "/livez"),
     ("GET", "/openapi.json"),
@@ -165,8 +166,7 @@ async fn a_node_has_exactly_the_routes_methods_and_fields_of_the_table() -> Resu
     const SOURCE: &str = include_str!("../../../crates/epochd-api/src/rpcs.rs");
     let routes = SOURCE.split('"').skip(1).step_by(2);
     // The source also has the parts of the gRPC methods' paths.
-    let is_json =
-        |text: &&str| text.starts_with('/') && *text != "/" && !text.starts_with("/epochd.v1.");
+    let is_json = |text: &&str| text.starts_with('/') && !text.starts_with("/epochd.v1.");
     let routes: BTreeSet<_> = routes.filter(is_json).collect();
     let rows = rows()?;
     let in_table: BTreeSet<_> = rows.iter().map(|row| row.path.as_str()).collect();

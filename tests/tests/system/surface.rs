@@ -3,6 +3,7 @@
 
 mod cluster;
 mod grpc;
+mod newcomer;
 
 use anyhow::{Result, ensure};
 use epoch_core::{SessionId, Verifier};

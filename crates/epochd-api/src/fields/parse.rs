@@ -26,6 +26,9 @@ const PAGE_ROWS_MAX: u32 = 1_000;
 /// The most sessions in one JSON request. This many keepalives fit into a body, even with every
 /// field at its longest.
 pub(crate) const SESSIONS_MAX: usize = 400;
+/// The next step for a caller that has no session.
+pub(crate) const OPEN_A_SESSION: &str = "open a session with POST /v1/sessions or \
+    SessionService.Open, and send the session_id of that answer";
 
 /// Converts an error into an `InvalidArgument` that names a field of the request.
 pub(crate) trait InField<T> {
@@ -81,8 +84,12 @@ pub(crate) fn session_count(name: &str, count: usize) -> Result<()> {
 }
 
 pub(crate) fn session_id(text: &str) -> Result<SessionId> {
+    if text.is_empty() {
+        let why = format_args!("it is missing; {OPEN_A_SESSION}");
+        return Err(ApiError::field("session_id", why));
+    }
     // A session id is a secret, so the error does not quote even a malformed one.
-    let form = "not of the form <open id>.<index>.<offset>, as Open returned it";
+    let form = format_args!("not of the form <open id>.<index>.<offset>; {OPEN_A_SESSION}");
     text.parse().ok().ok_or(form).in_field("session_id")
 }
 

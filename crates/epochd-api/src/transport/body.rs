@@ -25,13 +25,18 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct JsonBody(Result<Bytes>);
 
 impl JsonBody {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.as_ref().is_ok_and(Bytes::is_empty)
-    }
-
     /// Returns the body as it was sent, or an error that says why it could not be read.
     pub fn bytes(&self) -> Result<&[u8]> {
         self.0.as_deref().map_err(Clone::clone)
+    }
+
+    /// Parses a body that the caller may leave out. `null` also means no body, because that is what
+    /// Go and Java encode for a request without a value.
+    pub(crate) fn parse_optional<T: DeserializeOwned + Default>(&self) -> Result<T> {
+        match without_bom(self.bytes()?).trim_ascii() {
+            b"" | b"null" => Ok(T::default()),
+            _ => self.parse(),
+        }
     }
 
     /// Parses the body as a JSON object. The error names the field at fault, or a wrong encoding.

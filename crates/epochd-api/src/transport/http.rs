@@ -21,6 +21,7 @@ use super::proxies::JsonProxy;
 use super::unary::{Encoding, Handled, PreparedCall};
 use crate::context::Api;
 use crate::error::{ApiError, Result};
+use crate::fields::parse::OPEN_A_SESSION;
 
 /// The media type of a stream with one JSON object a line.
 pub(crate) const NDJSON: &str = "application/x-ndjson";
@@ -116,7 +117,7 @@ fn set_from_url(name: &str, field: &mut String, in_url: String) -> Result<()> {
 /// Serves an acquire. Behind a proxy, a long wait is ended with 503 before the proxy times out, and
 /// the caller resumes it with another call.
 pub(crate) async fn acquire(mut api: Api, proxy: JsonProxy, body: JsonBody) -> Response {
-    let request = body.parse::<v1::AcquireRequest>();
+    let request = body.parse::<v1::AcquireRequest>().map_err(explain_session);
     let wait = request
         .as_ref()
         .ok()
@@ -131,14 +132,23 @@ pub(crate) async fn acquire(mut api: Api, proxy: JsonProxy, body: JsonBody) -> R
     Box::pin(proxy.limit(reply(&api, request), detail)).await
 }
 
-/// Serves one keepalive. The session id is in the path, and the body may be empty.
+/// Replaces "unknown field" if an acquire has a field of a session. Its caller expects a lock service
+/// without sessions.
+fn explain_session(error: ApiError) -> ApiError {
+    match error.faulty_field() {
+        Some(field @ ("holder" | "ttl")) => {
+            let why = format_args!("it belongs to a session, not to an acquire; {OPEN_A_SESSION}");
+            ApiError::field(field, why)
+        }
+        _ => error,
+    }
+}
+
+/// Serves one keepalive. The session id is in the path, and the body may be empty or `null`.
 pub(crate) async fn keep_alive(api: Api, path: SessionPath, body: JsonBody) -> Response {
     let reply = async {
         let id = session_id(path)?;
-        let mut request = match body.is_empty() {
-            true => v1::KeepAliveRequest::default(),
-            false => body.parse()?,
-        };
+        let mut request: v1::KeepAliveRequest = body.parse_optional()?;
         set_from_url("session_id", &mut request.session_id, id)?;
         api.keep_alive(request).await
     };
@@ -252,6 +262,16 @@ fn ndjson(lines: impl Stream<Item = serde_json::Result<String>> + Send + 'static
     ];
     let body = Body::from_stream(lines.map_ok(|line| line + "\n"));
     (headers, UNBUFFERED, body).into_response()
+}
+
+/// Serves `/`, which tells a newcomer where the API's description is. It needs no credential.
+///
+/// Tools find the description in the `Link` header (RFC 8631).
+pub(crate) async fn index() -> impl IntoResponse {
+    let link = [(header::LINK, r#"<openapi.json>; rel="service-desc""#)];
+    let text = "This is an epochd node. GET /openapi.json describes its JSON API. This port also \
+                serves gRPC, with reflection.\n";
+    (link, text)
 }
 
 pub(crate) async fn openapi() -> Result<impl IntoResponse> {

@@ -118,7 +118,7 @@ impl HeldScope {
         self.rejects("POST", "/v1/acquire", list.to_string())
             .await?;
         let keepalive = format!("/v1/sessions/{}/keepalive", self.session);
-        for body in ["[]", "null", r#"{"ttl":"10s"}"#] {
+        for body in ["[]", "nullx", "null{}", r#"{"ttl":"10s"}"#] {
             self.rejects("POST", &keepalive, body).await?;
         }
         Ok(())
@@ -168,13 +168,7 @@ impl HeldScope {
             self.rejects("POST", &format!("/v1/sessions/{id}/keepalive"), "{}")
                 .await?;
         }
-        for path in [
-            "/v1/nothing",
-            "/v2/acquire",
-            "/v1/acquire/",
-            "//v1/acquire",
-            "/",
-        ] {
+        for path in ["/v1/nothing", "/v2/acquire", "/v1/acquire/", "//v1/acquire"] {
             let response = self.client.raw("POST", path, "{}").await?;
             response.is_problem(404, "NOT_FOUND")?;
         }
