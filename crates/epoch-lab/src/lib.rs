@@ -26,6 +26,7 @@
 //! | Its judgement | `judge.rs`, `judge/` | From a recording to each promise's records. `judge/listings.rs` compares it with the nodes' history. |
 //! | | `verdict.rs`, `verdict/coverage.rs` | Passed or failed, with the evidence; whether enough happened to pass. |
 //! | | `figures.rs`, `compared.rs` | What the run measured; how much of the nodes' history it compared. |
+//! | A user's resource | `question.rs`, `mistake.rs` | What the drill `resource` asks and finds; the mistakes that it can name. |
 //! | Other tools | `planted.rs` | The list of bugs that a test build can switch on. |
 //! | | `sample_grant.rs` | The claims of a certificate, for tests that have no cluster. |
 //! | | `seeds.rs` | The seeds of randomized tests. |
@@ -34,9 +35,11 @@ mod compared;
 mod figures;
 mod judge;
 mod listing;
+mod mistake;
 mod observation;
 pub mod planted;
 mod promise;
+mod question;
 mod record;
 mod recording;
 mod recording_file;
@@ -47,6 +50,7 @@ mod verdict;
 pub use compared::Compared;
 pub use figures::{Figures, Latency};
 pub use listing::{ListedGrant, RestoredBackup};
+pub use mistake::Mistake;
 pub use observation::{
     Answer, Call, Event, LoggedKind, NodeState, Observation, Request, Start, seconds,
 };
@@ -55,6 +59,7 @@ pub use promise::{
     Suspect, Violation, committed_before_seen, exactly_one, no_early_loss, no_late_write,
     provenance, unique_and_rising,
 };
+pub use question::{Finding, Outcome, Question, QuestionVerdict, RESOURCE_DRILL};
 pub use record::{
     AdmissionKind, AdmittedWrite, AnsweredGrant, AppliedEntry, AttemptGain, AttemptSuccess,
     CommittedGrant, KeepaliveAck, LoggedGrant, ObservedExpiry,

@@ -12,6 +12,7 @@ use epoch_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::listing::{ListedGrant, RestoredBackup};
+use crate::question::Finding;
 use crate::record::AdmissionKind;
 
 /// An event and its time.
@@ -101,6 +102,8 @@ pub enum Event {
     /// The history of grants cannot be checked on `node`. `None` means that it cannot be checked on
     /// any node.
     HistoryUnread { node: Option<NodeId>, why: String },
+    /// The result of one check on a user's resource.
+    Finding(Finding),
 }
 
 /// What was run.
@@ -125,7 +128,7 @@ pub struct Start {
 
 impl Start {
     /// The format that this version writes. Earlier formats can be read too.
-    pub const FORMAT: u32 = 3;
+    pub const FORMAT: u32 = 4;
 }
 
 /// One call.
@@ -331,6 +334,7 @@ impl fmt::Display for Event {
                 let of = node.map_or("grants".to_owned(), |node| format!("node {node}"));
                 write!(f, "the history of {of} was not checked: {why}")
             }
+            Self::Finding(finding) => finding.fmt(f),
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::observation::{
     Answer, Event, LoggedKind, NodeState, Observation, Request, Start, seconds,
 };
 use crate::promise::{Suspect, Violation};
+use crate::question::{Outcome, QuestionVerdict, RESOURCE_DRILL};
 use crate::recording::Recording;
 
 /// At most one call in this many may fail: 0.05 %.
@@ -32,6 +33,9 @@ pub struct Verdict {
     pub incomplete: bool,
     /// P1 to P7, the share of failed calls, the drill's own expectations, and the history of grants.
     pub checks: Vec<Check>,
+    /// Only for the drill `resource`: the answer to each of its questions.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub questions: Vec<QuestionVerdict>,
     /// Counts and times.
     pub figures: Figures,
 }
@@ -59,44 +63,6 @@ impl Verdict {
     #[must_use]
     pub fn of(recording: &Recording) -> Self {
         let figures = Figures::of(recording);
-        let check = |name, checked, unit, failure: Option<Failure>| Check {
-            name,
-            held: failure.is_none(),
-            checked,
-            unit,
-            evidence: failure
-                .map(|failure| evidence(recording, failure))
-                .unwrap_or_default(),
-        };
-        let lives = judge::lives(recording);
-        let judged = |judged: judge::Judged| {
-            let failure = judged.result.err().map(|found| violated(recording, found));
-            check(judged.name, judged.checked, judged.unit, failure)
-        };
-        let promises = judge::promises(recording, &lives).map(judged);
-        let expected = indexes(recording, |event| matches!(event, Event::Expected { .. }));
-        let surprise = unexpected(recording);
-        let incomplete = !recording.has_end() && surprise.is_none();
-        let surprise = surprise.or_else(|| cut_off(recording)).or_else(|| {
-            coverage::lack(recording, &lives).map(|sentence| (sentence.to_owned(), Vec::new()))
-        });
-        // Judge the share of unanswered calls only if the recording has its end. The share in a
-        // part says nothing about the whole run.
-        let (calls, unanswered) = match recording.has_end() {
-            true => (figures.calls, unanswered(recording, &figures)),
-            false => (0, None),
-        };
-        let mut checks = Vec::from(promises);
-        checks.extend([
-            check("calls answered", calls, "calls", unanswered),
-            check(
-                "expected behaviour",
-                expected.len(),
-                "expectations",
-                surprise,
-            ),
-            judged(judge::listings::check(recording)),
-        ]);
         let start = match recording
             .observations
             .first()
@@ -105,11 +71,24 @@ impl Verdict {
             Some(Event::Start(start)) => start.clone(),
             _ => Start::default(),
         };
+        let (checks, questions) = match start.drill == RESOURCE_DRILL {
+            true => (
+                vec![expected_behaviour(recording, || None)],
+                QuestionVerdict::all(recording),
+            ),
+            false => (cluster_checks(recording, &figures), Vec::new()),
+        };
+        let broken = checks.iter().filter(|check| !check.held).count();
+        let has_failed = |question: &QuestionVerdict| question.verdict == Outcome::Failed;
         Self {
             start,
-            passed: checks.iter().all(|check| check.held),
-            incomplete: incomplete && checks.iter().filter(|check| !check.held).count() == 1,
+            passed: broken == 0 && questions.iter().all(QuestionVerdict::suffices),
+            incomplete: !recording.has_end()
+                && unexpected(recording).is_none()
+                && broken == 1
+                && !questions.iter().any(has_failed),
             checks,
+            questions,
             figures,
         }
     }
@@ -128,6 +107,63 @@ impl Verdict {
     pub fn broken(&self) -> impl Iterator<Item = &Check> {
         self.checks.iter().filter(|check| !check.held)
     }
+}
+
+impl Check {
+    fn new(
+        recording: &Recording,
+        name: &'static str,
+        (checked, unit): (usize, &'static str),
+        failure: Option<Failure>,
+    ) -> Self {
+        Self {
+            name,
+            held: failure.is_none(),
+            checked,
+            unit,
+            evidence: failure
+                .map(|failure| evidence(recording, failure))
+                .unwrap_or_default(),
+        }
+    }
+}
+
+/// The checks of a drill that judges the cluster.
+fn cluster_checks(recording: &Recording, figures: &Figures) -> Vec<Check> {
+    let lives = judge::lives(recording);
+    let judged = |judged: judge::Judged| {
+        let failure = judged.result.err().map(|found| violated(recording, found));
+        Check::new(
+            recording,
+            judged.name,
+            (judged.checked, judged.unit),
+            failure,
+        )
+    };
+    // Judge the share of unanswered calls only if the recording has its end. The share in a
+    // part says nothing about the whole run.
+    let (calls, unanswered) = match recording.has_end() {
+        true => (figures.calls, unanswered(recording, figures)),
+        false => (0, None),
+    };
+    let mut checks = Vec::from(judge::promises(recording, &lives).map(judged));
+    checks.extend([
+        Check::new(recording, "calls answered", (calls, "calls"), unanswered),
+        expected_behaviour(recording, || coverage::lack(recording, &lives)),
+        judged(judge::listings::check(recording)),
+    ]);
+    checks
+}
+
+/// Checks that the drill saw what it expected, and ran to its end. `lack` names what a complete
+/// recording still lacks.
+fn expected_behaviour(recording: &Recording, lack: impl FnOnce() -> Option<&'static str>) -> Check {
+    let expected = indexes(recording, |event| matches!(event, Event::Expected { .. }));
+    let surprise = unexpected(recording)
+        .or_else(|| cut_off(recording))
+        .or_else(|| lack().map(|sentence| (sentence.to_owned(), Vec::new())));
+    let checked = (expected.len(), "expectations");
+    Check::new(recording, "expected behaviour", checked, surprise)
 }
 
 fn indexes(recording: &Recording, is_wanted: impl Fn(&Event) -> bool) -> Vec<usize> {

@@ -19,9 +19,11 @@ mod wiped_disks;
 use std::time::Duration;
 
 use anyhow::Result;
+use epoch_lab::RESOURCE_DRILL;
 use epoch_launcher::postgres;
 use futures::future::LocalBoxFuture;
 
+pub(crate) use self::rollbacks::download_backup;
 use crate::own::{OwnCluster, Setup};
 use crate::run::Run;
 use crate::running::RunningCluster;
@@ -51,6 +53,8 @@ pub(crate) enum Needs {
     Gateway,
     PostgresAndGateway,
     RestartCommand,
+    /// The commands of a user's resource. The drill is `probe.rs`.
+    Resource,
 }
 
 const fn drill(name: &'static str, about: &'static str) -> Drill {
@@ -153,6 +157,8 @@ pub const DRILLS: &[Drill] = &[
     },
     own!("stuck-attempt", Plain, stuck_attempt::run,
         "Retries replace a job that hangs but renews"),
+    Drill { needs: Needs::Resource, ..drill(RESOURCE_DRILL,
+        "Tests the fence of your own resource") },
 ];
 
 impl Drill {
@@ -163,12 +169,12 @@ impl Drill {
 
     /// Whether the drill can run on a cluster that it starts itself.
     pub fn runs_on_own(&self) -> bool {
-        self.own.is_some()
+        self.own.is_some() || self.needs_resource()
     }
 
     /// Whether the drill can run on a cluster that is in use.
     pub fn runs_on_running(&self) -> bool {
-        self.running.is_some()
+        self.running.is_some() || self.needs_resource()
     }
 
     /// Whether the drill needs `--restart-command` on a cluster that is in use.
@@ -176,14 +182,17 @@ impl Drill {
         matches!(self.needs, Needs::RestartCommand)
     }
 
+    /// Whether the drill judges a user's resource, and leaves the cluster undisturbed.
+    pub fn needs_resource(&self) -> bool {
+        matches!(self.needs, Needs::Resource)
+    }
+
     /// Returns the lock delay for the lock that keeps other drills out. The delay is as long as
     /// this drill's faults can continue after its process has ended.
     pub(crate) fn lock_delay(&self) -> Duration {
-        match self.needs {
-            Needs::RestartCommand => restart_command::OUTLASTS_DRILL,
-            Needs::Nothing | Needs::Postgres | Needs::Gateway | Needs::PostgresAndGateway => {
-                Duration::ZERO
-            }
+        match self.needs_restart_command() {
+            true => restart_command::OUTLASTS_DRILL,
+            false => Duration::ZERO,
         }
     }
 

@@ -11,6 +11,7 @@
 //! | The cluster | One that the drill starts and may harm (`own.rs`), or one in use (`running.rs`), which `lock.rs` gives to one drill at a time. `access.rs` connects to either. |
 //! | The clients | `workers.rs` is the load generator, for the system tests too. `load.rs` runs it in a drill, and `caller.rs` makes and records each call. |
 //! | Guarded resources | `resource.rs`, with SQLite, PostgreSQL and a gateway in `resource/`. |
+//! | A user's resource | `probe.rs` is the drill `resource`, with a file for each question in `probe/`. |
 //! | The evidence | `recorder.rs` collects it. `log_watch.rs` adds what was committed, and `listings.rs` each node's history of grants. |
 //! | The report | `report.rs` and `report/timeline.rs` |
 //!
@@ -27,6 +28,7 @@ mod lock;
 mod log_watch;
 mod not_run;
 mod own;
+mod probe;
 mod recorder;
 pub mod report;
 mod resource;
@@ -38,5 +40,6 @@ pub mod workers;
 
 pub use drills::{DRILLS, Drill};
 pub use not_run::NotRun;
+pub use probe::UserResource;
 pub use running::RunningCluster;
 pub use settings::{CredentialFile, Settings, Target};

@@ -50,14 +50,19 @@ impl Recorder {
     pub(crate) fn record(&self, event: Event) {
         if matches!(
             event,
-            Event::Fault { .. } | Event::Healed { .. } | Event::Expected { .. }
+            Event::Fault { .. } | Event::Healed { .. } | Event::Expected { .. } | Event::Finding(_)
         ) {
-            (self.on_step)(&event.to_string());
+            self.step(&event.to_string());
         }
         // The time is read under the lock, so that the observations are in order.
         let mut recording = self.recording.lock();
         let at_us = self.now_us();
         recording.observations.push(Observation { at_us, event });
+    }
+
+    /// Shows what the drill is doing, without recording it.
+    pub(crate) fn step(&self, what: &str) {
+        (self.on_step)(what);
     }
 
     pub(crate) fn fault(&self, what: impl Into<String>) {

@@ -3,10 +3,11 @@
 
 mod timeline;
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use askama::Template;
-use epoch_lab::{Answer, Compared, Event, Latency, Recording, Verdict, seconds};
+use epoch_lab::{Answer, Compared, Event, Latency, Outcome, Recording, Verdict, seconds};
 
 use self::timeline::Timeline;
 
@@ -75,13 +76,33 @@ impl Section {
     }
 
     fn broken(&self) -> String {
-        let names: Vec<_> = self.verdict.broken().map(|check| check.name).collect();
+        let questions = self.verdict.questions.iter();
+        let open = questions.filter(|question| !question.suffices());
+        let checks = self.verdict.broken().map(|check| check.name);
+        let names: Vec<_> = checks.chain(open.map(|open| open.name.text())).collect();
         names.join(", ")
+    }
+
+    /// Whether the drill has judged the cluster, and not a user's resource.
+    pub fn is_of_cluster(&self) -> bool {
+        self.verdict.questions.is_empty()
+    }
+}
+
+/// What the drill `resource` cannot find out about any resource.
+pub const NEVER_TESTED: &str = "The drill does not crash the store or make it fail over, and does \
+    not try other ways to write to it. Races that passed make a gap unlikely, but do not rule it out.";
+
+fn class_of(outcome: impl Borrow<Outcome>) -> &'static str {
+    match outcome.borrow() {
+        Outcome::Passed => "good",
+        Outcome::Failed => "bad",
+        Outcome::Untested => "dim",
     }
 }
 
 /// A time in the unit that suits it, such as `1.4 ms` or `2.05 s`.
-pub fn duration(us: impl std::borrow::Borrow<u64>) -> String {
+pub fn duration(us: impl Borrow<u64>) -> String {
     match *us.borrow() {
         us @ ..10_000 => format!("{}.{} ms", us / 1_000, us / 100 % 10),
         us @ ..1_000_000 => format!("{} ms", us / 1_000),
@@ -96,6 +117,7 @@ struct Report<'a> {
     not_run: &'a [(String, String)],
     failed: usize,
     incomplete: bool,
+    has_cluster_drill: bool,
 }
 
 /// How every report begins.
@@ -114,6 +136,7 @@ pub fn html(sections: &[Section], not_run: &[(String, String)]) -> String {
         not_run,
         failed,
         incomplete,
+        has_cluster_drill: sections.iter().any(Section::is_of_cluster),
     }
     .to_string()
 }

@@ -1,6 +1,7 @@
 //! Runs the steps that all drills share: it sets up, starts the clients, runs the rounds, checks
 //! the results, and returns the recording.
 
+use std::future::Ready;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -16,7 +17,8 @@ use crate::drills::{Drill, Needs};
 use crate::listings;
 use crate::lock::{self, Lock};
 use crate::not_run::NotRun;
-use crate::own::OwnCluster;
+use crate::own::{OwnCluster, Setup};
+use crate::probe::{self, Examiner};
 use crate::recorder::Recorder;
 use crate::run::{KEEPS_LOCK, Run};
 use crate::running::{self, RunningCluster};
@@ -44,6 +46,7 @@ impl Drill {
         }
         let log = Recorder::new(settings.on_step.clone());
         match &settings.target {
+            _ if self.needs_resource() => Box::pin(self.run_on_resource(settings, log)).await,
             Target::Own(epochd) => Box::pin(self.run_on_own(epochd, settings, log)).await,
             Target::Running(cluster) => {
                 Box::pin(self.run_on_running(cluster, credentials, settings, log)).await
@@ -63,6 +66,59 @@ impl Drill {
         })
     }
 
+    /// Begins the recording, and starts a private cluster.
+    async fn start_own(
+        &self,
+        epochd: &Path,
+        setup: Setup,
+        settings: &Settings,
+        log: &Recorder,
+    ) -> Result<(OwnCluster, Access)> {
+        let version = stdout_of(Command::new(epochd).arg("--version"))?;
+        let version = String::from_utf8_lossy(&version);
+        log.record(self.start(
+            settings,
+            format!("three nodes of its own ({})", version.trim()),
+        ));
+        let own = OwnCluster::start(epochd, setup, log.clone()).await?;
+        let access = Access {
+            endpoints: own.endpoints()?,
+            options: Options::default(),
+            pin: own.pin()?.into(),
+            holder: "drill".to_owned(),
+        };
+        Ok((own, access))
+    }
+
+    async fn run_on_resource(
+        &self,
+        settings: &Settings,
+        log: Recorder,
+    ) -> Result<Recording, NotRun> {
+        let Some(resource) = &settings.resource else {
+            let why = "it needs --write-command and --read-command";
+            return Err(NotRun::Unfit(why.to_owned()));
+        };
+        let (mut own, access) = match &settings.target {
+            Target::Own(epochd) => {
+                let (own, access) = self.start_own(epochd, Setup::Plain, settings, &log).await?;
+                (Some(own), access)
+            }
+            Target::Running(cluster) => {
+                let access = cluster.access();
+                cluster.check_pin(&access.client(0)?).await?;
+                log.record(self.start(settings, format!("cluster {}", access.pin.cluster())));
+                (None, access)
+            }
+        };
+        let mut examiner =
+            Examiner::start(resource, settings, &access, own.is_some(), &log).await?;
+        let questions = probe::ask_all(&mut examiner, own.as_mut(), settings);
+        let ended = Box::pin(until_stopped(questions, settings, &log)).await;
+        examiner.finish().await;
+        Ok(conclude(None::<Ready<_>>, ended, &log).await)
+    }
+
     async fn run_on_own(
         &self,
         epochd: &Path,
@@ -72,19 +128,7 @@ impl Drill {
         let (setup, scenario) = self
             .own
             .ok_or_else(|| anyhow!("it needs a running cluster"))?;
-        let version = stdout_of(Command::new(epochd).arg("--version"))?;
-        let version = String::from_utf8_lossy(&version);
-        log.record(self.start(
-            settings,
-            format!("three nodes of its own ({})", version.trim()),
-        ));
-        let mut own = OwnCluster::start(epochd, setup, log.clone()).await?;
-        let access = Access {
-            endpoints: own.endpoints()?,
-            options: Options::default(),
-            pin: own.pin()?.into(),
-            holder: "drill".to_owned(),
-        };
+        let (mut own, access) = self.start_own(epochd, setup, settings, &log).await?;
         let prefix = "drill/".to_owned();
         let mut run = Run::new(log.clone(), settings, access, prefix).await?;
         let drill = async {

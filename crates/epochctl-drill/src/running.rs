@@ -58,6 +58,10 @@ impl RunningCluster {
         if let Err(error) = check_all_up(&members) {
             return Err(NotRun::Unhealthy(error.to_string()));
         }
+        self.check_pin(client).await
+    }
+
+    pub(crate) async fn check_pin(&self, client: &Client) -> Result<(), NotRun> {
         let (bundles, _statements) = client.bundles(0).await?;
         let adopted = Trust::with_pins(self.pin.clone()).adopt(&bundles);
         adopted.map_err(|error| anyhow!("the pin is not this cluster's: {error}"))?;

@@ -5,6 +5,7 @@ use std::{env, fmt};
 
 use tokio_util::sync::CancellationToken;
 
+use crate::probe::UserResource;
 use crate::recorder::OnStep;
 use crate::running::RunningCluster;
 
@@ -47,6 +48,8 @@ pub type CredentialFile = (&'static str, PathBuf);
 pub struct Settings {
     /// Where the drills run.
     pub target: Target,
+    /// The resource that the drill `resource` questions.
+    pub resource: Option<UserResource>,
     /// The seed that decides which nodes are harmed, for how long, and which calls the clients
     /// make.
     pub seed: u64,

@@ -107,7 +107,9 @@ drills! {
 #[test]
 #[ignore = "too slow for core: run scripts/test system"]
 fn every_drill_that_starts_a_cluster_has_a_test() {
-    let drills = DRILLS.iter().filter(|drill| drill.runs_on_own());
+    let drills = DRILLS
+        .iter()
+        .filter(|drill| drill.runs_on_own() && !drill.needs_resource());
     let names: BTreeSet<_> = drills.map(|drill| drill.name.replace('-', "_")).collect();
     let tested = [TESTED, slow::TESTED, optimised::TESTED].concat();
     assert_eq!(names, tested.into_iter().map(str::to_owned).collect());

@@ -68,7 +68,31 @@ impl LocalCluster {
 
     /// Like [`restored`](Self::restored), with further flags for `epochd restore`.
     pub fn restored_with(&self, backup: &Path, skew_ms: i64, flags: &[&str]) -> Result<Self> {
-        let mut restored = Self::empty(&self.epochd, u16::try_from(self.nodes.len())?)?;
+        let empty = Self::empty(&self.epochd, u16::try_from(self.nodes.len())?)?;
+        self.restored_into(empty, backup, skew_ms, flags)
+    }
+
+    /// Kills the nodes, and replaces them by a restore of `backup` at the same addresses. It starts
+    /// no node. The clocks are off as in [`restored`](Self::restored).
+    pub fn restore_in_place(&mut self, backup: &Path, skew_ms: i64) -> Result<()> {
+        self.kill_all()?;
+        let mut empty = Self::empty(&self.epochd, 0)?;
+        for node in &self.nodes {
+            empty.add_node(node.id, node.addresses.clone());
+        }
+        let mut restored = self.restored_into(empty, backup, skew_ms, &[])?;
+        std::mem::swap(&mut restored.ports, &mut self.ports);
+        *self = restored;
+        Ok(())
+    }
+
+    fn restored_into(
+        &self,
+        mut restored: Self,
+        backup: &Path,
+        skew_ms: i64,
+        flags: &[&str],
+    ) -> Result<Self> {
         restored.make_bendable()?;
         let root = self.path().join(ROOT_KEY);
         let mut restore = self.epochd();

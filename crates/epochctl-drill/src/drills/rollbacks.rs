@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_client::v1;
+use epoch_client::{Client, v1};
 use epoch_core::{Cursor, Reason};
 use epoch_lab::{Event, NodeState, RestoredBackup};
 use epoch_launcher::{eventually, folder, wait};
@@ -154,15 +154,19 @@ pub(super) async fn cluster(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     )
 }
 
-/// Saves a backup, and returns what the recording needs to know if it is restored.
-pub(super) async fn save(run: &Run, file: &Path) -> Result<RestoredBackup> {
-    let sent_us = run.log.now_us();
-    let mut backup = run.client().backup().await?;
+pub(crate) async fn download_backup(client: &Client, file: &Path) -> Result<()> {
+    let mut backup = client.backup().await?;
     let mut bytes = Vec::new();
     while let Some(chunk) = backup.next().await? {
         bytes.extend(chunk.data);
     }
-    fs::write(file, bytes)?;
+    Ok(fs::write(file, bytes)?)
+}
+
+/// Saves a backup, and returns what the recording needs to know if it is restored.
+pub(super) async fn save(run: &Run, file: &Path) -> Result<RestoredBackup> {
+    let sent_us = run.log.now_us();
+    download_backup(run.client(), file).await?;
     let Cursor { index, .. } = cursor_now(run.client(), &run.prefix).await?;
     Ok(RestoredBackup {
         incarnation: run.client().status().await?.incarnation.parse()?,

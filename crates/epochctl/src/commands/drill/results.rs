@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use epoch_lab::Verdict;
+use epoch_lab::{Outcome, Question, QuestionVerdict, Verdict};
 use epochctl_drill::report::{self, Section, duration};
 use serde_json::json;
 
@@ -63,8 +63,12 @@ impl Results {
     }
 
     fn text(&self, verdicts: &[&Verdict]) -> String {
+        let (of_cluster, of_resource): (Vec<_>, Vec<_>) = self
+            .sections
+            .iter()
+            .partition(|section| section.is_of_cluster());
         let summary = table(
-            &self.sections,
+            &of_cluster,
             &[
                 ("DRILL", &|section| section.verdict.start.drill.clone()),
                 ("VERDICT", &|section| section.verdict.outcome().to_owned()),
@@ -83,7 +87,19 @@ impl Results {
                 ("HISTORY", &|section| section.compared.to_string()),
             ],
         );
+        let mut tables = Vec::from_iter((!of_cluster.is_empty()).then_some(summary));
         let mut lines = Vec::new();
+        for section in of_resource {
+            let questions = &section.verdict.questions;
+            tables.push(table(
+                questions,
+                &[
+                    ("QUESTION", &|question| question.name.text().to_owned()),
+                    ("VERDICT", &|question| question.verdict.to_string()),
+                ],
+            ));
+            lines.extend(findings(questions));
+        }
         for verdict in verdicts {
             if verdict.incomplete {
                 let why = verdict.broken().filter_map(|check| check.evidence.first());
@@ -122,6 +138,32 @@ impl Results {
             report.unwrap_or_default()
         ));
         let lines: Vec<_> = lines.iter().map(|line| escape::line(line)).collect();
-        format!("{summary}\n\n{}", lines.join("\n"))
+        format!("{}\n\n{}", tables.join("\n\n"), lines.join("\n"))
     }
+}
+
+/// Lists the failures with their remedies, the counts of the races, and what was not tested.
+fn findings(questions: &[QuestionVerdict]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for question in questions {
+        let shown = question.findings.iter().filter(|finding| {
+            finding.outcome != Outcome::Passed || question.name == Question::OneStep
+        });
+        let shown: Vec<_> = shown.collect();
+        if shown.is_empty() {
+            continue;
+        }
+        lines.push(question.name.text().to_owned());
+        for finding in shown {
+            lines.push(format!("  {}: {}", finding.outcome, finding.what));
+            lines.push(format!("    {}", finding.seen));
+        }
+        for mistake in &question.mistakes {
+            lines.push(format!("  Likely mistake: {}", mistake.advice()));
+            lines.push(format!("  The manual's page: {}", mistake.page()));
+        }
+        lines.push(String::new());
+    }
+    lines.push(report::NEVER_TESTED.to_owned());
+    lines
 }

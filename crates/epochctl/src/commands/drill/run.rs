@@ -17,6 +17,7 @@ use epochctl_supervisor::signals::CaughtSignals;
 use indicatif::ProgressBar;
 use tokio_util::sync::CancellationToken;
 
+use super::resource::ResourceArgs;
 use super::results::Results;
 use crate::args::Globals;
 use crate::escape;
@@ -30,7 +31,7 @@ const PREFIX_BYTES_MAX: usize = 400;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DrillRunArgs {
-    /// The drills' names, or `all`.
+    /// The drills' names, or `all` for every drill of the cluster.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     /// Repeat the random choices of an earlier run. Timing still varies. Default: random.
@@ -48,6 +49,11 @@ pub(crate) struct DrillRunArgs {
     /// The server to start. Default: the epochd beside this program, or on the PATH.
     #[arg(long, value_name = "FILE", conflicts_with = "cluster")]
     epochd: Option<PathBuf>,
+    /// The beginning of the drills' scopes, for --cluster and for `resource`. Default: drill/.
+    #[arg(long)]
+    prefix: Option<Scope>,
+    #[command(flatten)]
+    resource: ResourceArgs,
     #[command(flatten)]
     running: RunningArgs,
 }
@@ -55,7 +61,7 @@ pub(crate) struct DrillRunArgs {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "On a running cluster")]
 struct RunningArgs {
-    /// Drill the cluster at --endpoints. Needs --accept-disruption and --pin.
+    /// Drill the cluster at --endpoints. Needs --pin and, except for `resource`, --accept-disruption.
     #[arg(long)]
     cluster: bool,
     /// Agree that the drills put load on the cluster, change its leader, and briefly pause grants.
@@ -67,9 +73,6 @@ struct RunningArgs {
     /// For node-restart: a shell command that restarts node $DRILL_NODE on $DRILL_HOST.
     #[arg(long, value_name = "COMMAND")]
     restart_command: Option<String>,
-    /// Each drill uses new scopes under this prefix. Default: drill/.
-    #[arg(long)]
-    prefix: Option<Scope>,
     /// The holder of the drills' sessions. With permissions, use your principal. Default: drill.
     #[arg(long)]
     holder: Option<Holder>,
@@ -82,20 +85,26 @@ impl RunningArgs {
             || self.accept_disruption
             || self.pin.is_some()
             || self.restart_command.is_some()
-            || self.prefix.is_some()
             || self.holder.is_some()
+    }
+
+    /// Whether the user has accepted what the drills do to the cluster. The drill `resource`, which
+    /// runs alone, only acquires scopes.
+    fn is_accepted(&self, named: &[&Drill]) -> bool {
+        self.accept_disruption || named.iter().any(|drill| drill.needs_resource())
     }
 
     /// Returns the error for a command line that lacks required flags. The error names each missing
     /// flag and its purpose.
-    fn incomplete(&self, needs_restart_command: bool) -> CliError {
+    fn incomplete(&self, named: &[&Drill]) -> CliError {
+        let needs_restart_command = named.iter().any(|drill| drill.needs_restart_command());
         let required = [
             (
                 self.cluster,
                 "--cluster (to drill the cluster at --endpoints)",
             ),
             (
-                self.accept_disruption,
+                self.is_accepted(named),
                 "--accept-disruption (drills add load, move the leader and may restart nodes)",
             ),
             (
@@ -115,19 +124,12 @@ impl RunningArgs {
         )
     }
 
-    fn target(self, cli: &Globals, needs_restart_command: bool) -> CliResult<Target> {
+    fn target(self, cli: &Globals, named: &[&Drill], prefix: String) -> CliResult<Target> {
         let pin = self
             .pin
             .clone()
-            .filter(|_| self.cluster && self.accept_disruption);
-        let pin = pin.ok_or_else(|| self.incomplete(needs_restart_command))?;
-        let prefix = self
-            .prefix
-            .map_or("drill/".to_owned(), |prefix| prefix.to_string());
-        if prefix.len() > PREFIX_BYTES_MAX {
-            let message = format!("--prefix has more than {PREFIX_BYTES_MAX} bytes");
-            return Err(CliError::usage(message, "shorten it"));
-        }
+            .filter(|_| self.cluster && self.is_accepted(named));
+        let pin = pin.ok_or_else(|| self.incomplete(named))?;
         let holder = self.holder.map_or_else(|| "drill".parse(), Ok);
         Ok(Target::Running(Box::new(RunningCluster {
             endpoints: cli.endpoints().collect(),
@@ -140,6 +142,15 @@ impl RunningArgs {
                 .filter(|command| !command.trim().is_empty()),
         })))
     }
+}
+
+fn checked_prefix(given: Option<Scope>) -> CliResult<String> {
+    let prefix = given.map_or("drill/".to_owned(), |prefix| prefix.to_string());
+    if prefix.len() > PREFIX_BYTES_MAX {
+        let message = format!("--prefix has more than {PREFIX_BYTES_MAX} bytes");
+        return Err(CliError::usage(message, "shorten it"));
+    }
+    Ok(prefix)
 }
 
 /// Returns the chosen drills, without duplicates. The flag beside each drill is true if the user gave
@@ -162,12 +173,10 @@ fn chosen(names: &[String], on_running: bool) -> CliResult<Vec<(&'static Drill, 
         ));
     }
     let has = |name: &str| names.iter().any(|given| given == name);
-    let fits = |drill: &Drill| {
-        if on_running {
-            drill.runs_on_running()
-        } else {
-            drill.runs_on_own()
-        }
+    let fits = |drill: &Drill| match on_running {
+        _ if drill.needs_resource() => false,
+        true => drill.runs_on_running(),
+        false => drill.runs_on_own(),
     };
     let mut drills = Vec::<(&Drill, bool)>::new();
     for name in &names {
@@ -215,6 +224,9 @@ fn error_of(drill: &Drill, why: NotRun) -> CliError {
             let mut error = CliError::from(error);
             error.message = format!("{prefix}: {}", error.message);
             match error.reason {
+                "PERMISSION_DENIED" if drill.needs_resource() => error.with_next_step(
+                    "give --holder PRINCIPAL, with the permission to acquire under --prefix",
+                ),
                 "PERMISSION_DENIED" => error.with_next_step(
                     "a drill needs operate, --holder PRINCIPAL, and: epochctl permission grant PRINCIPAL --prefix drill/ --verbs acquire,read",
                 ),
@@ -243,11 +255,21 @@ impl DrillRunArgs {
         let drills = chosen(&self.names, self.running.cluster)?;
         let named = drills.iter().filter(|(_, is_named)| *is_named);
         let named: Vec<_> = named.map(|(drill, _)| *drill).collect();
-        let target = if self.running.is_given() && self.epochd.is_none() {
+        let is_resource = named.iter().any(|drill| drill.needs_resource());
+        if (is_resource || self.resource.is_given()) && !(is_resource && drills.len() == 1) {
+            return Err(CliError::usage(
+                "the drill `resource` runs alone, and only it takes a resource's commands",
+                "run `epochctl drill run resource` and the other drills separately",
+            ));
+        }
+        let is_running = self.running.is_given() || self.prefix.is_some() && !is_resource;
+        let prefix = checked_prefix(self.prefix)?;
+        let resource = is_resource.then(|| self.resource.resource(prefix.clone()));
+        let resource = resource.transpose()?;
+        let target = if is_running && self.epochd.is_none() {
             // Refuse first, so that nobody looks up a pin for a drill that cannot run there.
             refuse_unfit(&named, Drill::unfit_for_running)?;
-            let needs_restart_command = named.iter().any(|drill| drill.needs_restart_command());
-            self.running.target(cli, needs_restart_command)?
+            self.running.target(cli, &named, prefix)?
         } else {
             Target::Own(find_program("epochd", self.epochd)?)
         };
@@ -256,6 +278,7 @@ impl DrillRunArgs {
         let steps = bar.clone();
         let settings = Settings {
             target,
+            resource,
             seed: self.seed.unwrap_or_else(|| fastrand::u32(..).into()),
             clients: self.clients.into(),
             rounds: self.rounds,
@@ -263,33 +286,15 @@ impl DrillRunArgs {
             on_step: Arc::new(move |step| steps.set_message(escape::line(step))),
             interrupt: CancellationToken::new(),
         };
-        let mut signals = CaughtSignals::terminating()?;
-        let interrupt = settings.interrupt.clone();
+        let signals = CaughtSignals::terminating()?;
         let mut results = Results {
             report: Some(settings.folder.join("report.html")),
             ..Results::default()
         };
-        let interrupted = async {
-            signals.next().await;
-            interrupt.cancel();
-            // `timeout` and similar programs send their signal twice, so ignore repeats for a second. A
-            // signal after that ends the command without waiting for the clean-up.
-            let echoes = async {
-                loop {
-                    signals.next().await;
-                }
-            };
-            let _over: Result<(), _> = tokio::time::timeout(Duration::from_secs(1), echoes).await;
-            signals.next().await;
-            Err(CliError::local(
-                "interrupted",
-                "its sessions expire by themselves; after --cluster, run `epochctl status`",
-            ))
-        };
         let credentials = cli.credential_files();
         let ran = tokio::select! {
             ran = run_all(&drills, &settings, &credentials, &bar, &mut results) => ran,
-            error = interrupted => error,
+            error = interrupted(signals, &settings.interrupt) => Err(error),
         };
         bar.finish_and_clear();
         if results.sections.is_empty() {
@@ -300,6 +305,25 @@ impl DrillRunArgs {
         let code = results.print(cli)?;
         ran.map(|()| code)
     }
+}
+
+/// Cancels `interrupt` at the first signal, and resolves at the second one.
+async fn interrupted(mut signals: CaughtSignals, interrupt: &CancellationToken) -> CliError {
+    signals.next().await;
+    interrupt.cancel();
+    // `timeout` and similar programs send their signal twice, so ignore repeats for a second. A
+    // signal after that ends the command without waiting for the clean-up.
+    let echoes = async {
+        loop {
+            signals.next().await;
+        }
+    };
+    let _over: Result<(), _> = tokio::time::timeout(Duration::from_secs(1), echoes).await;
+    signals.next().await;
+    CliError::local(
+        "interrupted",
+        "its sessions expire by themselves; after --cluster, run `epochctl status`",
+    )
 }
 
 async fn run_all(
@@ -334,6 +358,7 @@ async fn run_all(
                 ));
                 if !verdict.passed
                     && !verdict.incomplete
+                    && !drill.needs_resource()
                     && matches!(settings.target, Target::Running(_))
                 {
                     let message = format!(

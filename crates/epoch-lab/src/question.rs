@@ -1,0 +1,144 @@
+//! The questions that the drill `resource` asks of a user's resource, and their answers. The JSON
+//! names are a stored format.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::mistake::Mistake;
+use crate::observation::Event;
+use crate::recording::Recording;
+
+/// The name of the drill that asks the questions.
+pub const RESOURCE_DRILL: &str = "resource";
+
+/// One property of a correct fence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "`text` describes each variant")]
+pub enum Question {
+    LateWrite,
+    Origin,
+    OneStep,
+    Rightful,
+    Restore,
+}
+
+impl Question {
+    /// Every question, in the order of the report.
+    pub const ALL: [Self; 5] = [
+        Self::LateWrite,
+        Self::Origin,
+        Self::OneStep,
+        Self::Rightful,
+        Self::Restore,
+    ];
+
+    /// The question in words.
+    #[must_use]
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::LateWrite => "Is a late write refused?",
+            Self::Origin => "Is the origin checked?",
+            Self::OneStep => "Are compare and write one step?",
+            Self::Rightful => "Are rightful holders accepted?",
+            Self::Restore => "Does it hold across a restore?",
+        }
+    }
+}
+
+/// The result of one check, or of a whole question.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// The drill could not find out.
+    Untested,
+    /// The resource behaved correctly.
+    Passed,
+    /// The resource behaved wrongly.
+    Failed,
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Untested => "not tested",
+            Self::Passed => "passed",
+            Self::Failed => "FAILED",
+        })
+    }
+}
+
+/// What one check found.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// The question that the check belongs to.
+    pub question: Question,
+    /// What a correct resource does.
+    pub what: String,
+    /// Whether this resource did so.
+    pub outcome: Outcome,
+    /// What the drill saw, or why it could not check. May be empty.
+    #[serde(default)]
+    pub seen: String,
+    /// The likely cause of a failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mistake: Option<Mistake>,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.outcome, self.what)?;
+        match self.seen.is_empty() {
+            true => Ok(()),
+            false => write!(f, " ({})", self.seen),
+        }
+    }
+}
+
+/// The answer to one question.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct QuestionVerdict {
+    /// The question.
+    pub name: Question,
+    /// `Failed` if a check failed, otherwise `Passed` if a check passed.
+    pub verdict: Outcome,
+    /// The likely causes of the failures.
+    pub mistakes: BTreeSet<Mistake>,
+    /// The question's checks.
+    pub findings: Vec<Finding>,
+}
+
+impl QuestionVerdict {
+    /// Answers every question from a recording's findings.
+    pub(crate) fn all(recording: &Recording) -> Vec<Self> {
+        let answer = |name| {
+            let events = recording.observations.iter().map(|seen| &seen.event);
+            let findings = events.filter_map(|event| match event {
+                Event::Finding(finding) if finding.question == name => Some(finding.clone()),
+                _ => None,
+            });
+            let findings: Vec<_> = findings.collect();
+            let outcomes = findings.iter().map(|finding| finding.outcome);
+            Self {
+                name,
+                verdict: outcomes.max().unwrap_or(Outcome::Untested),
+                mistakes: findings.iter().filter_map(|found| found.mistake).collect(),
+                findings,
+            }
+        };
+        Question::ALL.map(answer).into()
+    }
+
+    /// Whether this answer lets the drill pass. Only the restore may stay untested, because it
+    /// needs a cluster that the drill may destroy.
+    #[must_use]
+    pub fn suffices(&self) -> bool {
+        match self.verdict {
+            Outcome::Passed => true,
+            Outcome::Untested => self.name == Question::Restore && !self.findings.is_empty(),
+            Outcome::Failed => false,
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! The user's commands: what each gets in its environment, and what the drill reads from it.
+
+use std::cell::RefCell;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use epoch_client::Client;
+use epoch_core::{Scope, SignedBundle};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use tempfile::TempDir;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::shell::{self, Shell};
+use crate::access::Access;
+
+/// How long a write, a read or a barrier may take.
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+/// The most characters of a command's output that a finding shows.
+const SHOWN_CHARS_MAX: usize = 400;
+/// The shell's exit codes for a program that cannot be run, and for one that is not found.
+const NOT_RUN: [i32; 2] = [126, 127];
+const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
+
+/// A user's resource, as the drill `resource` reaches it. Each command is a shell script.
+#[derive(Debug, Clone)]
+pub struct UserResource {
+    /// Starts or configures the resource. It may keep running.
+    pub start: Option<String>,
+    /// Makes one write.
+    pub write: String,
+    /// Prints a scope's value.
+    pub read: String,
+    /// Raises a scope's fence without a write.
+    pub barrier: Option<String>,
+    /// What the resource's scopes begin with.
+    pub prefix: String,
+    /// The audience that the resource demands.
+    pub audience: Option<String>,
+    /// The number of signatures that the resource demands.
+    pub signatures: u32,
+}
+
+/// What a writer was told.
+pub(super) struct Reply {
+    pub(super) is_accepted: bool,
+    /// The command's output, without the certificate.
+    pub(super) output: String,
+    code: Option<i32>,
+}
+
+impl Reply {
+    /// Describes the reply in a few lines.
+    pub(super) fn shown(&self) -> String {
+        let ended = match self.code {
+            Some(code) => format!("exited with {code}"),
+            None => "was killed".to_owned(),
+        };
+        format!("the command {ended}, and printed {}", excerpt(&self.output))
+    }
+}
+
+/// Shortens output to one line. It keeps the beginning, where most programs name an error, and the
+/// end, where a traceback does.
+pub(super) fn excerpt(output: &str) -> String {
+    let words: Vec<_> = output.split_whitespace().collect();
+    let text: Vec<char> = words.join(" ").chars().collect();
+    let half = SHOWN_CHARS_MAX / 2;
+    match text.len() {
+        0 => "nothing".to_owned(),
+        1..=SHOWN_CHARS_MAX => format!("`{}`", String::from_iter(&text)),
+        len => {
+            let [head, tail] = [&text[..half], &text[len - half..]].map(String::from_iter);
+            format!("`{head} … {tail}`")
+        }
+    }
+}
+
+/// Removes a certificate's signatures from output, so that a recording holds no valid certificate.
+fn without_certificate(output: String, certificate: &str) -> String {
+    let parts = certificate.split([',', '.']).filter(|part| part.len() > 16);
+    parts.fold(output, |output, part| output.replace(part, "…"))
+}
+
+pub(super) struct Commands<'a> {
+    pub(super) resource: &'a UserResource,
+    /// The variables that every command gets. `None` removes a variable.
+    environment: Vec<(OsString, Option<OsString>)>,
+    folder: TempDir,
+    /// The start command, and the file with its output.
+    started: Option<(RefCell<Shell>, PathBuf)>,
+}
+
+impl<'a> Commands<'a> {
+    pub(super) fn new(resource: &'a UserResource, access: &Access, is_own: bool) -> Result<Self> {
+        let folder = TempDir::with_prefix("epochd-drill-")?;
+        let endpoints: Vec<_> = access.endpoints.iter().map(ToString::to_string).collect();
+        // The user's token and TLS settings are for another cluster than a private one.
+        let is_foreign = |name: &OsString| {
+            let name = name.to_string_lossy();
+            is_own && name.starts_with("EPOCHCTL_") && name != "EPOCHCTL_BIN"
+        };
+        let names = std::env::vars_os().map(|(name, _)| name);
+        let mut environment: Vec<_> = names.filter(is_foreign).map(|name| (name, None)).collect();
+        let set: [(&str, OsString); 3] = [
+            ("EPOCH_PIN", access.pin.to_string().into()),
+            ("EPOCHCTL_ENDPOINTS", endpoints.join(",").into()),
+            ("EPOCH_BUNDLE_FILE", folder.path().join("bundles").into()),
+        ];
+        environment.extend(set.map(|(name, value)| (name.into(), Some(value))));
+        Ok(Self {
+            resource,
+            environment,
+            folder,
+            started: None,
+        })
+    }
+
+    /// Writes the cluster's trust bundles to `$EPOCH_BUNDLE_FILE`.
+    pub(super) async fn write_bundles(&self, client: &Client) -> Result<()> {
+        let (bundles, statements) = client.bundles(0).await?;
+        let bundles: Vec<_> = bundles.iter().map(SignedBundle::to_text).collect();
+        let chain = serde_json::json!({ "bundles": bundles, "statements": statements });
+        let new = self.folder.path().join("new");
+        fs::write(&new, chain.to_string())?;
+        Ok(fs::rename(&new, new.with_file_name("bundles"))?)
+    }
+
+    fn command(&self, script: &str) -> Command {
+        let mut command = shell::command(script);
+        for (name, value) in &self.environment {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        command
+    }
+
+    /// Runs the start command, if there is one, with its output in the file `log`.
+    pub(super) fn start(&mut self, log: PathBuf) -> Result<()> {
+        if let Some(script) = &self.resource.start {
+            let file = File::create(&log).with_context(|| format!("{}", log.display()))?;
+            let shell = Shell::spawn(&mut self.command(script), &file, &file)?;
+            self.started = Some((RefCell::new(shell), log));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn stop(self) {
+        if let Some((shell, _)) = self.started {
+            shell.into_inner().stop().await;
+        }
+    }
+
+    /// Fails if the start command has failed. A dead resource refuses everything, and that must
+    /// not pass for a fence.
+    fn check_started(&self) -> Result<()> {
+        if let Some((shell, log)) = &self.started
+            && let Some(status) = shell.borrow_mut().failure()?
+        {
+            let output = excerpt(&shell::text_of(&File::open(log)?)?);
+            let log = log.display();
+            bail!("--start-command failed ({status}), and printed {output}; see {log}");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn write(
+        &self,
+        scope: &Scope,
+        certificate: &str,
+        value: &str,
+    ) -> Result<Reply> {
+        let mut command = self.command(&self.resource.write);
+        command.env("DRILL_VALUE", value);
+        self.run("--write-command", command, scope, certificate)
+            .await
+    }
+
+    pub(super) async fn barrier(&self, scope: &Scope, certificate: &str) -> Result<Reply> {
+        let script = self.resource.barrier.as_ref().context("no barrier")?;
+        self.run(
+            "--barrier-command",
+            self.command(script),
+            scope,
+            certificate,
+        )
+        .await
+    }
+
+    pub(super) async fn read(&self, scope: &Scope) -> Result<Reply> {
+        let command = self.command(&self.resource.read);
+        self.run("--read-command", command, scope, "").await
+    }
+
+    async fn run(
+        &self,
+        flag: &str,
+        mut command: Command,
+        scope: &Scope,
+        certificate: &str,
+    ) -> Result<Reply> {
+        let key = scope.as_str().strip_prefix(&self.resource.prefix);
+        let key = key.context("a scope lacks the prefix")?;
+        let encoded = utf8_percent_encode(key, ESCAPED_IN_URL).to_string();
+        command.envs([
+            ("DRILL_SCOPE", scope.as_str()),
+            ("DRILL_KEY", key),
+            ("DRILL_KEY_URL", &encoded),
+            ("DRILL_CERTIFICATE", certificate),
+        ]);
+        let file = tempfile::tempfile_in(self.folder.path())?;
+        let shell = Shell::spawn(&mut command, &file, &file)?;
+        let ended = timeout(ANSWER_WITHIN, shell.wait()).await;
+        self.check_started()?;
+        let output = without_certificate(shell::text_of(&file)?, certificate);
+        let Ok(status) = ended else {
+            bail!(
+                "{flag} did not end within {} s, so its outcome is unknown; it printed {}",
+                ANSWER_WITHIN.as_secs(),
+                excerpt(&output)
+            );
+        };
+        let status = status?;
+        let reply = Reply {
+            is_accepted: status.success(),
+            output,
+            code: status.code(),
+        };
+        if reply.code.is_some_and(|code| NOT_RUN.contains(&code)) {
+            bail!("{flag} could not be run: {}", reply.shown());
+        }
+        Ok(reply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shown_output_is_one_short_line_without_the_certificate() {
+        let signature = "s".repeat(86);
+        let certificate = format!("h.p.{signature}");
+        let output = format!("first\r\n{}\n> {certificate}\nlast", "é ".repeat(500));
+        let shown = excerpt(&without_certificate(output, &certificate));
+        assert!(shown.starts_with("`first é") && shown.ends_with("> h.p.… last`"));
+        assert_eq!(shown.chars().count(), SHOWN_CHARS_MAX + 5);
+        assert_eq!(excerpt(" \n"), "nothing");
+    }
+}

@@ -1,0 +1,242 @@
+//! What all questions share: new scopes and values, writes that are read back, and the findings.
+//!
+//! Invariant: a write counts as stored or refused only if the read confirms what the writer was
+//! told.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use epoch_core::Scope;
+use epoch_lab::{Event, Finding, Mistake, Outcome, Question, RESOURCE_DRILL};
+
+use super::commands::{Commands, Reply, UserResource, excerpt};
+use super::holder::Holder;
+use crate::access::Access;
+use crate::caller::HeldGrant;
+use crate::recorder::Recorder;
+use crate::settings::Settings;
+
+/// The TTL of the drill's main session. A killed drill's scopes are free after this time.
+const TTL: Duration = Duration::from_secs(30);
+/// A value is `v`, the run's id, and a counter with this many digits.
+const COUNTER_DIGITS: usize = 8;
+
+/// Why a check did not pass.
+pub(super) enum Miss {
+    /// The resource is wrong. The text says what the drill saw.
+    Wrong(Mistake, String),
+    /// The resource refused a write that the check only needed as a preparation.
+    Refused(String),
+    /// The check does not apply, for this reason.
+    Untested(String),
+    /// The drill cannot go on.
+    Error(anyhow::Error),
+}
+
+impl From<anyhow::Error> for Miss {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Error(error)
+    }
+}
+
+/// A check's result. The default type is a remark for the report, which may be empty.
+pub(super) type Checked<T = String> = Result<T, Miss>;
+
+pub(crate) struct Examiner<'a> {
+    pub(super) commands: Commands<'a>,
+    pub(super) access: &'a Access,
+    pub(super) holder: Holder,
+    pub(super) log: &'a Recorder,
+    /// Sets this run's keys and values apart from those of other runs on the same store. So it
+    /// does not come from the seed.
+    id: String,
+    counter: Cell<u32>,
+    /// The value that each scope had at its last read.
+    values: RefCell<BTreeMap<Scope, String>>,
+    mistakes: RefCell<BTreeSet<Mistake>>,
+}
+
+impl<'a> Examiner<'a> {
+    /// Opens a session, and runs the start command.
+    pub(crate) async fn start(
+        resource: &'a UserResource,
+        settings: &Settings,
+        access: &'a Access,
+        is_own: bool,
+        log: &'a Recorder,
+    ) -> Result<Self> {
+        let holder = Holder::open(access, resource, TTL).await?;
+        let mut commands = Commands::new(resource, access, is_own)?;
+        commands.write_bundles(&holder.client).await?;
+        commands.start(settings.folder.join(format!("{RESOURCE_DRILL}.log")))?;
+        Ok(Self {
+            commands,
+            access,
+            holder,
+            log,
+            id: format!("{:08x}", fastrand::u32(..)),
+            counter: Cell::new(0),
+            values: RefCell::default(),
+            mistakes: RefCell::default(),
+        })
+    }
+
+    /// Goes on with a restored cluster.
+    pub(super) async fn reconnect(&mut self) -> Result<()> {
+        self.holder = Holder::open(self.access, self.commands.resource, TTL).await?;
+        self.commands.write_bundles(&self.holder.client).await
+    }
+
+    /// Stops the resource, and closes the session.
+    pub(crate) async fn finish(self) {
+        tokio::join!(self.commands.stop(), self.holder.close());
+    }
+
+    fn next(&self) -> u32 {
+        self.counter.update(|counter| counter + 1);
+        self.counter.get()
+    }
+
+    /// Returns a scope that no run has used.
+    pub(super) fn new_scope(&self) -> Result<Scope> {
+        let prefix = &self.commands.resource.prefix;
+        Ok(format!("{prefix}drill-{}-{}", self.id, self.next()).parse()?)
+    }
+
+    /// Acquires a scope that no run has used.
+    pub(super) async fn new_grant(&self) -> Result<HeldGrant> {
+        self.holder.acquire(&self.new_scope()?).await
+    }
+
+    pub(super) fn new_value(&self) -> String {
+        format!("v{}{:0COUNTER_DIGITS$}", self.id, self.next())
+    }
+
+    /// Returns the drill's value in the read command's output, and that command's reply.
+    async fn try_read(&self, scope: &Scope) -> Result<(Option<String>, Reply)> {
+        let reply = self.commands.read(scope).await?;
+        let start = format!("v{}", self.id);
+        let starts = reply.output.match_indices(&start).map(|(at, _)| at);
+        let values =
+            starts.filter_map(|at| reply.output.get(at..at + start.len() + COUNTER_DIGITS));
+        let mut values: BTreeSet<_> = values.map(str::to_owned).collect();
+        let value = values.pop_first().filter(|_| reply.is_accepted);
+        if !values.is_empty() {
+            return Err(anyhow!(
+                "--read-command must print only the current value of {scope}, but printed several: {}",
+                excerpt(&reply.output)
+            ));
+        }
+        if let Some(value) = &value {
+            let mut known = self.values.borrow_mut();
+            known.insert(scope.clone(), value.clone());
+        }
+        Ok((value, reply))
+    }
+
+    /// Returns the value of a scope that must have one. `None` if the output has none.
+    pub(super) async fn read(&self, scope: &Scope) -> Result<Option<String>> {
+        match self.try_read(scope).await? {
+            (value, reply) if reply.is_accepted => Ok(value),
+            (_, reply) => Err(anyhow!("cannot read {scope}: {}", reply.shown())),
+        }
+    }
+
+    /// Writes a new value, and confirms the reply by a read.
+    pub(super) async fn write(&self, scope: &Scope, certificate: &str) -> Checked<Reply> {
+        let value = self.new_value();
+        let reply = self.commands.write(scope, certificate, &value).await?;
+        self.confirm(scope, &value, reply).await
+    }
+
+    /// Reads `scope`, and compares the result with the `reply` to the write of `value`.
+    pub(super) async fn confirm(&self, scope: &Scope, value: &str, reply: Reply) -> Checked<Reply> {
+        let before = self.values.borrow().get(scope).cloned();
+        let (now, read) = self.try_read(scope).await?;
+        // Reading a scope without a value may fail, as with a 404.
+        if before.is_some() && !read.is_accepted {
+            return Err(anyhow!("cannot read {scope}: {}", read.shown()).into());
+        }
+        let (mistake, effect) = match reply.is_accepted {
+            true if now.as_deref() != Some(value) => (Mistake::FalseSuccess, "lacks its value"),
+            false if now != before => (Mistake::FalseRefusal, "shows a change"),
+            _ => return Ok(reply),
+        };
+        let (write, read) = (reply.shown(), read.shown());
+        let seen = format!("at a write to {scope}, {write}; but the read {effect}: {read}");
+        Err(Miss::Wrong(mistake, seen))
+    }
+
+    /// Writes as a scope's current holder.
+    pub(super) async fn write_rightly(&self, grant: &HeldGrant) -> Checked<()> {
+        let reply = self.write(&grant.scope, &grant.certificate).await?;
+        match reply.is_accepted {
+            true => Ok(()),
+            false => Err(Miss::Refused(refusal_of(grant, &reply))),
+        }
+    }
+
+    /// Writes as `old`, whom the resource must refuse, because it has seen `new`.
+    pub(super) async fn write_late(
+        &self,
+        old: &HeldGrant,
+        new: &HeldGrant,
+        mistake: Mistake,
+    ) -> Checked<Reply> {
+        let reply = self.write(&old.scope, &old.certificate).await?;
+        if !reply.is_accepted {
+            return Ok(reply);
+        }
+        let seen = format!(
+            "{} stored a write at epoch {} after it had seen epoch {}",
+            old.scope, old.epoch, new.epoch
+        );
+        Err(Miss::Wrong(self.unless(Mistake::NoFence, mistake), seen))
+    }
+
+    pub(super) fn has(&self, mistake: Mistake) -> bool {
+        self.mistakes.borrow().contains(&mistake)
+    }
+
+    /// Returns `cause` if that mistake is already known, because it explains `otherwise` too.
+    pub(super) fn unless(&self, cause: Mistake, otherwise: Mistake) -> Mistake {
+        if self.has(cause) { cause } else { otherwise }
+    }
+
+    /// Records a check's result. Returns whether the check passed.
+    pub(super) fn note(&self, question: Question, what: &str, checked: Checked) -> Result<bool> {
+        let is_explained = self.has(Mistake::EqualEpochsRefused) || self.has(Mistake::RoundedEpoch);
+        let (outcome, seen, mistake) = match checked {
+            Ok(seen) => (Outcome::Passed, seen, None),
+            Err(Miss::Wrong(mistake, seen)) => (Outcome::Failed, seen, Some(mistake)),
+            Err(Miss::Refused(seen)) if is_explained => (Outcome::Untested, seen, None),
+            Err(Miss::Refused(seen)) => (Outcome::Failed, seen, Some(Mistake::RightfulRefused)),
+            Err(Miss::Untested(why)) => (Outcome::Untested, why, None),
+            Err(Miss::Error(error)) => return Err(error),
+        };
+        self.mistakes.borrow_mut().extend(mistake);
+        self.log.record(Event::Finding(Finding {
+            question,
+            what: what.to_owned(),
+            outcome,
+            seen,
+            mistake,
+        }));
+        Ok(outcome == Outcome::Passed)
+    }
+
+    /// Records that a check is left out.
+    pub(super) fn skip(&self, question: Question, what: &str, why: &str) {
+        // Only `Miss::Error` makes `note` fail.
+        drop(self.note(question, what, Err(Miss::Untested(why.to_owned()))));
+    }
+}
+
+/// Describes the refusal of a scope's current holder.
+pub(super) fn refusal_of(grant: &HeldGrant, reply: &Reply) -> String {
+    let HeldGrant { scope, epoch, .. } = grant;
+    let reply = reply.shown();
+    format!("the current holder of {scope}, at epoch {epoch}, was refused: {reply}")
+}

@@ -1,0 +1,116 @@
+//! Is a late write refused? Holder A writes and pauses, its session expires, and B takes over.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use epoch_core::Reason;
+use epoch_lab::{Mistake, Question};
+
+use super::examiner::{Checked, Examiner, Miss, refusal_of};
+use super::holder::Holder;
+use crate::caller::HeldGrant;
+
+const QUESTION: Question = Question::LateWrite;
+const PAUSED_TTL: Duration = Duration::from_secs(3);
+const NEW_FIRST: &str = "after B's write, the paused holder A is refused";
+const OLD_FIRST: &str = "if A writes first, B overwrites that, and A is then refused";
+const BARRIER: &str = "after B's barrier, A is refused although B has not written";
+const REASON: &str = "a refused writer can tell that it was replaced";
+
+/// The grants of A and of B for one scope.
+type Takeover = (HeldGrant, HeldGrant);
+
+pub(super) async fn ask(examiner: &Examiner<'_>) -> Result<()> {
+    let [new_first, old_first, barrier] = match take_over(examiner).await {
+        Ok(takeovers) => takeovers,
+        Err(miss) => return examiner.note(QUESTION, NEW_FIRST, Err(miss)).map(drop),
+    };
+    if examiner.note(QUESTION, NEW_FIRST, after_write(examiner, &new_first).await)? {
+        examiner.note(QUESTION, REASON, names_reason(examiner, &new_first).await)?;
+    }
+    examiner.note(
+        QUESTION,
+        OLD_FIRST,
+        before_write(examiner, &old_first).await,
+    )?;
+    examiner.note(QUESTION, BARRIER, after_barrier(examiner, &barrier).await)?;
+    Ok(())
+}
+
+async fn take_over(examiner: &Examiner<'_>) -> Checked<[Takeover; 3]> {
+    let a = Holder::open(examiner.access, examiner.commands.resource, PAUSED_TTL).await?;
+    let write = async || -> Checked<HeldGrant> {
+        let grant = a.acquire(&examiner.new_scope()?).await?;
+        examiner.write_rightly(&grant).await?;
+        Ok(grant)
+    };
+    let [first, second, third] = [write().await?, write().await?, write().await?];
+    a.pause();
+    examiner.log.step("A is paused, and B waits for its scopes");
+    let take = async |old: HeldGrant| -> Result<Takeover> {
+        let new = examiner.holder.acquire(&old.scope).await?;
+        Ok((old, new))
+    };
+    Ok([take(first).await?, take(second).await?, take(third).await?])
+}
+
+async fn after_write(examiner: &Examiner<'_>, (old, new): &Takeover) -> Checked {
+    examiner.write_rightly(new).await?;
+    // The second write shows whether the first one has lowered the fence.
+    for _ in 0..2 {
+        examiner.write_late(old, new, Mistake::NoFence).await?;
+    }
+    Ok(String::new())
+}
+
+/// A write command need not print the resource's answer, so a missing reason is no failure.
+async fn names_reason(examiner: &Examiner<'_>, (old, new): &Takeover) -> Checked {
+    let reply = examiner.write_late(old, new, Mistake::NoFence).await?;
+    let reason = Reason::EpochSuperseded;
+    match reply.output.contains(reason.as_str()) {
+        true => Ok(format!("the refusal names {reason}")),
+        false => Err(Miss::Untested(format!(
+            "the refusal does not name {reason}, so a worker may take it for an outage: {}",
+            reply.shown()
+        ))),
+    }
+}
+
+async fn before_write(examiner: &Examiner<'_>, takeover: &Takeover) -> Checked {
+    let (old, _) = takeover;
+    let early = examiner.write(&old.scope, &old.certificate).await?;
+    after_write(examiner, takeover).await?;
+    Ok(match early.is_accepted {
+        true => "A's first write is stored; only a barrier closes that gap".to_owned(),
+        false => "A's first write is refused too".to_owned(),
+    })
+}
+
+async fn after_barrier(examiner: &Examiner<'_>, (old, new): &Takeover) -> Checked {
+    if examiner.commands.resource.barrier.is_none() {
+        return Err(Miss::Untested("there is no --barrier-command".to_owned()));
+    }
+    let mistake = Mistake::BarrierIneffective;
+    let value = examiner.read(&new.scope).await?;
+    let barrier = async |grant: &HeldGrant| {
+        let commands = &examiner.commands;
+        commands.barrier(&grant.scope, &grant.certificate).await
+    };
+    let reply = barrier(new).await?;
+    if !reply.is_accepted {
+        let seen = format!("at its barrier, {}", refusal_of(new, &reply));
+        return Err(Miss::Wrong(mistake, seen));
+    }
+    if examiner.read(&new.scope).await? != value {
+        let seen = format!("a barrier changed the value of {}", new.scope);
+        return Err(Miss::Wrong(mistake, seen));
+    }
+    examiner.write_late(old, new, mistake).await?;
+    if barrier(old).await?.is_accepted {
+        let seen = format!("A's barrier on {} succeeded after B's", old.scope);
+        return Err(Miss::Wrong(mistake, seen));
+    }
+    examiner.write_late(old, new, mistake).await?;
+    examiner.write_rightly(new).await?;
+    Ok(String::new())
+}

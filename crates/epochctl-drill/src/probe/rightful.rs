@@ -1,0 +1,172 @@
+//! Are rightful holders accepted?
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use epoch_core::Scope;
+use epoch_lab::{Mistake, Question};
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::examiner::{Checked, Examiner, Miss, refusal_of};
+use crate::caller::HeldGrant;
+
+const QUESTION: Question = Question::Rightful;
+/// How long a resource may take to start, or to learn new keys.
+const READY_WITHIN: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of holders that write twice. A store rounds about every second epoch up, so it
+/// rounds all or none of these up in one run of 30,000.
+const HOLDERS: usize = 16;
+/// The number of pairs of neighbouring epochs.
+const PAIRS: usize = 3;
+/// The number of acquires that are sent at once, so that several are granted in one millisecond.
+const BURST: usize = 16;
+const BURSTS_MAX: usize = 20;
+
+/// Writes to a new scope until the resource accepts that, for at most [`READY_WITHIN`].
+pub(super) async fn write_once_ready(examiner: &Examiner<'_>) -> Checked<()> {
+    let scope = examiner.new_scope()?;
+    let deadline = Instant::now() + READY_WITHIN;
+    loop {
+        let grant = examiner.holder.acquire(&scope).await?;
+        match examiner.write_rightly(&grant).await {
+            Err(Miss::Refused(seen)) if Instant::now() < deadline => {
+                examiner.log.step(&format!("waiting: {seen}"));
+                sleep(RETRY_INTERVAL).await;
+            }
+            written => return written,
+        }
+    }
+}
+
+/// Returns whether the commands work at all.
+pub(super) async fn first_write(examiner: &Examiner<'_>) -> Result<bool> {
+    let written = match examiner.commands.resource.start {
+        Some(_) => write_once_ready(examiner).await,
+        None => examiner.write_rightly(&examiner.new_grant().await?).await,
+    };
+    let checked = match written {
+        Err(Miss::Refused(seen)) => Err(Miss::Wrong(Mistake::NoFirstWrite, seen)),
+        written => written.map(|()| String::new()),
+    };
+    examiner.note(QUESTION, "a holder's first write is stored", checked)
+}
+
+pub(super) async fn repeated_writes(examiner: &Examiner<'_>) -> Result<()> {
+    let what = "each holder in turn can write several times";
+    examiner.note(QUESTION, what, write_twice(examiner).await)?;
+    Ok(())
+}
+
+async fn write_twice(examiner: &Examiner<'_>) -> Checked {
+    let scope = examiner.new_scope()?;
+    let mut refusals = Vec::new();
+    for _ in 0..HOLDERS {
+        let grant = examiner.holder.acquire(&scope).await?;
+        examiner.write_rightly(&grant).await?;
+        if let Err(miss) = examiner.write_rightly(&grant).await {
+            let Miss::Refused(seen) = miss else {
+                return Err(miss);
+            };
+            // If a third write passes, the refusal did not come from the stored epoch.
+            if examiner
+                .write(&scope, &grant.certificate)
+                .await?
+                .is_accepted
+            {
+                return Err(Miss::Refused(seen));
+            }
+            refusals.push(seen);
+        }
+    }
+    let mistake = match refusals.len() {
+        0 => return Ok(format!("{HOLDERS} holders")),
+        HOLDERS => Mistake::EqualEpochsRefused,
+        _ => Mistake::RoundedEpoch,
+    };
+    let (count, first) = (refusals.len(), &refusals[0]);
+    let seen = format!("{count} of {HOLDERS} holders could write only once; {first}");
+    Err(Miss::Wrong(mistake, seen))
+}
+
+pub(super) async fn neighbours_and_scopes(examiner: &Examiner<'_>) -> Result<()> {
+    let what = "epochs that differ by 1 are told apart";
+    examiner.note(QUESTION, what, neighbours(examiner).await)?;
+    for (difference, other) in [("case", "Resume"), ("accent", "résumé")] {
+        let what = format!("scopes that differ only in {difference} are kept apart");
+        examiner.note(QUESTION, &what, similar_scopes(examiner, other).await)?;
+    }
+    Ok(())
+}
+
+/// Returns the last two grants of a scope, with epochs that differ by 1.
+async fn neighbouring_grants(examiner: &Examiner<'_>) -> Checked<[HeldGrant; 2]> {
+    let scope = examiner.new_scope()?;
+    examiner.holder.acquire(&scope).await?;
+    for _ in 0..BURSTS_MAX {
+        let burst = (0..BURST).map(|_| examiner.holder.acquire(&scope));
+        let mut grants = try_join_all(burst).await?;
+        grants.sort_by_key(|grant| grant.epoch);
+        let [low, high] = grants.last_chunk().context("a burst is too small")?;
+        if high.epoch.get() - low.epoch.get() == 1 {
+            return Ok([low.clone(), high.clone()]);
+        }
+    }
+    let why = "the cluster never granted two epochs within one millisecond";
+    Err(Miss::Untested(why.to_owned()))
+}
+
+async fn neighbours(examiner: &Examiner<'_>) -> Checked {
+    if examiner.has(Mistake::NoFence) {
+        let why = "the resource does not tell distant epochs apart either";
+        return Err(Miss::Untested(why.to_owned()));
+    }
+    for _ in 0..PAIRS {
+        let [low, high] = neighbouring_grants(examiner).await?;
+        // A resource that asks the cluster may refuse this write.
+        examiner.write(&low.scope, &low.certificate).await?;
+        let reply = examiner.write(&high.scope, &high.certificate).await?;
+        if !reply.is_accepted {
+            let seen = format!("after epoch {}, {}", low.epoch, refusal_of(&high, &reply));
+            return Err(Miss::Wrong(Mistake::RoundedEpoch, seen));
+        }
+        examiner
+            .write_late(&low, &high, Mistake::RoundedEpoch)
+            .await?;
+    }
+    Ok(format!("{PAIRS} pairs"))
+}
+
+/// Checks that the scopes `…-resume` and `…-{other}` share neither a fence nor a value.
+async fn similar_scopes(examiner: &Examiner<'_>, other: &str) -> Checked {
+    let acquire = async |stem: &Scope, name: &str| {
+        let scope = Scope::parse(&format!("{stem}-{name}"))?;
+        examiner.holder.acquire(&scope).await
+    };
+    let stem = examiner.new_scope()?;
+    let lower = acquire(&stem, "resume").await?;
+    let higher = acquire(&stem, other).await?;
+    // A resource may allow only some names, or bring them into one form.
+    let reply = examiner.write(&higher.scope, &higher.certificate).await?;
+    if !reply.is_accepted {
+        return Err(Miss::Untested(refusal_of(&higher, &reply)));
+    }
+    let value = examiner.read(&higher.scope).await?;
+    // Do not use `write`. Its read would find the other scope's value, and blame the refusal.
+    let own = examiner.new_value();
+    let write = examiner
+        .commands
+        .write(&lower.scope, &lower.certificate, &own);
+    let reply = write.await?;
+    let seen = if !reply.is_accepted {
+        let refusal = refusal_of(&lower, &reply);
+        format!("after a write to {}, {refusal}", higher.scope)
+    } else if examiner.read(&higher.scope).await? != value {
+        format!("a write to {} changed {}", lower.scope, higher.scope)
+    } else {
+        examiner.confirm(&lower.scope, &own, reply).await?;
+        return Ok(String::new());
+    };
+    Err(Miss::Wrong(Mistake::MergedScopes, seen))
+}
