@@ -11,7 +11,7 @@ import { Fallback } from './transport/fallback.js';
 import { Gate } from './transport/gate.js';
 import { type Call, Pool } from './transport/pool.js';
 import type { Route } from './transport/route.js';
-import { ChainCache, type FetchPage, readChain } from './trust-chain.js';
+import { bundlePath, ChainCache, type FetchPage, readChain } from './trust-chain.js';
 
 const CALLS_IN_FLIGHT_MAX = 128;
 /** A call whose deadline has passed in the queue still gets one try of this length. */
@@ -26,7 +26,7 @@ export class Cluster {
   readonly plainOpens = new Fallback();
   readonly #gate = new Gate(CALLS_IN_FLIGHT_MAX);
   readonly #fetchPage: FetchPage = async (after) =>
-    (await this.call<Awaited<ReturnType<FetchPage>>>({ method: 'GET', path: `/v1/bundle?after=${after}` })).body;
+    (await this.call<Awaited<ReturnType<FetchPage>>>({ method: 'GET', path: bundlePath(after) })).body;
   readonly chain = new ChainCache(this.#fetchPage);
   #servedMs = 0;
 

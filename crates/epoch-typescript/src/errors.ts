@@ -88,7 +88,43 @@ export class GrantLost extends EpochError {
   declare readonly _GrantLost: never;
 }
 
-/** The guard refused the write. Nothing of the transaction is stored. */
+/** The body of an HTTP refusal, as `application/problem+json`. */
+export interface Problem {
+  status: number;
+  reason: string;
+  detail: string;
+  /** Only `EPOCH_SUPERSEDED` has this member. */
+  intent_recorded?: boolean;
+}
+
+/** The HTTP status of each reason that a `Refused` can have. epoch-gateway sends the same. */
+const HTTP_STATUS = new Map([
+  ['ATTEMPT_REPLACED', 412],
+  ['CALL_IN_FLIGHT', 409],
+  ['CERTIFICATE_INVALID', 401],
+  ['EPOCH_FORKED', 409],
+  ['EPOCH_SUPERSEDED', 412],
+  ['INCARNATION_VOID', 412],
+  ['INTENT_REUSED', 422],
+  ['NOT_FORWARDED', 503],
+  ['REVISION_MISMATCH', 412],
+]);
+
+function problemOf({ reason = 'INTERNAL', message, detail }: EpochError): Problem {
+  const text = message.startsWith(`${reason}: `) ? message.slice(reason.length + 2) : message;
+  const problem = { status: HTTP_STATUS.get(reason) ?? 500, reason, detail: text };
+  return reason === 'EPOCH_SUPERSEDED' ? { ...problem, intent_recorded: Boolean(detail.intent_recorded) } : problem;
+}
+
+function headersOf({ reason }: Problem): Record<string, string> {
+  const headers = { 'content-type': 'application/problem+json', 'epoch-reason': reason };
+  return reason === 'CALL_IN_FLIGHT' || reason === 'NOT_FORWARDED' ? { ...headers, 'retry-after': '1' } : headers;
+}
+
+/**
+ * A guard or a verifier refused the write. Nothing of the transaction is stored. A resource answers its caller with
+ * `status`, `headers` and `problem`, from which a worker's `Gateway` rebuilds the error.
+ */
 export class Refused extends EpochError {
   protected static override readonly kinds = ['Refused', ...EpochError.kinds];
   declare readonly _Refused: never;
@@ -97,6 +133,9 @@ export class Refused extends EpochError {
   /** The intent id and the payload of the refused write. */
   intent: string | undefined;
   payload: string | Uint8Array | undefined;
+  readonly problem: Problem = problemOf(this);
+  readonly status: number = this.problem.status;
+  readonly headers: Record<string, string> = headersOf(this.problem);
 }
 
 /** A guard has seen a later holder. Save unwritten work elsewhere. This error is also a `GrantLost`. */
@@ -176,6 +215,12 @@ export class CallInDoubt extends EpochError {
 export class NotForwarded extends Unavailable {
   protected static override readonly kinds = ['NotForwarded', ...Unavailable.kinds];
   declare readonly _NotForwarded: never;
+}
+
+/** A verifier has no valid trust bundle. It is a `Refused`, so that a resource needs only one handler. */
+export class CannotVerify extends Refused {
+  protected static override readonly kinds = ['NotForwarded', 'Unavailable', ...Refused.kinds];
+  override readonly retryable = true;
 }
 
 const BY_REASON = new Map<unknown, typeof EpochError>([

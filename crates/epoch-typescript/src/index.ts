@@ -27,6 +27,7 @@
 // | Scope templates | `scope.ts` |
 // | Guarded writes | `postgres/`, with one file or more for each driver in `postgres/drivers/`. |
 // | Gateways | `gateway/` fences HTTP (`gateway/fetch.ts`) and MCP tool calls (`gateway/mcp.ts`). |
+// | Resources | `verifier/` verifies certificates, and has the fencing rule. |
 // | LangGraph | `langgraph/` is the checkpointer. |
 // | Users' tests | `testing/` is the test cluster, which reaches into the package by `test-hooks.ts`. |
 // | Errors | Errors for reasons (`errors.ts`), and failures that no caller waits for (`warn.ts`). |
@@ -56,6 +57,7 @@ export {
   Unavailable,
   UsageError,
 } from './errors.js';
+export type { Problem } from './errors.js';
 export { Grant } from './grant.js';
 export type { ConnectOptions, Fetch, GrantOptions, ResumeOptions } from './options.js';
 export { kyselyDialect } from './postgres/index.js';
@@ -63,3 +65,5 @@ export type { Admission, Database, Executed, Transaction, TransactionOptions, Wr
 export type { PutRecordOptions, RecordChange, RecordInfo, RecordOptions, ScopeRecord } from './records.js';
 export { scope, type ScopeValue } from './scope.js';
 export type { Duration } from './values.js';
+export { admit, type AdmitOptions, type Certificate } from './verifier/fence.js';
+export { Verifier, type VerifierOptions } from './verifier/index.js';

@@ -80,15 +80,10 @@ export function resumeRequestOf({ scope, audience, signatures }: Handle, options
   return requestOf(scope, { ...options, audience, signatures }, settings);
 }
 
-export function routeOf(options: ConnectOptions): Route {
+export function routeOf(options: ConnectOptions, { sendsToken = true } = {}): Route {
   const [ca, cert, key] = [file('ca', options), file('cert', options), file('key', options)];
   checkIdentity(cert, key);
-  const token =
-    options.token === undefined ? file('tokenFile', options) : { text: text('token', options.token).trim() };
-  if (token && !isToken(token.text)) {
-    const step = 'give at most 8,192 printable ASCII characters without spaces';
-    throw new UsageError(`${token.path ?? 'token'} holds no token; ${step}`);
-  }
+  const token = sendsToken ? tokenOf(options) : undefined;
   const given = texts('endpoints', options.endpoints ?? variable('ENDPOINTS') ?? ENDPOINTS_DEFAULT);
   const origins = (given.join().match(/[^\s,]+/g) ?? ['']).map((endpoint) => {
     const origin = parseOrigin(endpoint, Boolean(ca ?? cert));
@@ -102,6 +97,16 @@ export function routeOf(options: ConnectOptions): Route {
     return origin;
   });
   return { origins: [...new Set(origins)], token, ca, cert, key };
+}
+
+function tokenOf(options: ConnectOptions): Credential | undefined {
+  const token =
+    options.token === undefined ? file('tokenFile', options) : { text: text('token', options.token).trim() };
+  if (token && !isToken(token.text)) {
+    const step = 'give at most 8,192 printable ASCII characters without spaces';
+    throw new UsageError(`${token.path ?? 'token'} holds no token; ${step}`);
+  }
+  return token;
 }
 
 function checkIdentity(cert?: Credential, key?: Credential): void {

@@ -31,9 +31,13 @@ export interface ChainDocuments {
   whole: string;
 }
 
-export async function readChain(fetchPage: FetchPage): Promise<Chain> {
+export function bundlePath(after: number): string {
+  return `/v1/bundle?after=${after}`;
+}
+
+export async function readChain(fetchPage: FetchPage, after = 0): Promise<Chain> {
   const chain: Chain = { bundles: [], statements: [] };
-  for (let pages = 0, last = 0; pages < PAGES_MAX; pages++) {
+  for (let pages = 0, last = after; pages < PAGES_MAX; pages++) {
     const page = await fetchPage(last);
     chain.bundles.push(...page.bundles);
     chain.statements = [...new Set([...chain.statements, ...page.statements])];

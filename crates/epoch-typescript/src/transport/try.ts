@@ -64,7 +64,7 @@ function withoutReason(origin: string, status: number, { isOptional }: Call): Ou
  * Describes why a request failed. `fetch` itself says only "fetch failed". If a host has several addresses,
  * the error has an empty message, so its code is used.
  */
-function rootCause(error: unknown): string {
+export function rootCause(error: unknown): string {
   const { cause = error } = Object(error) as { cause?: unknown };
   const { message, code } = Object(cause) as { message?: string; code?: string };
   return (message === '' ? code : message?.trim()) ?? String(cause);

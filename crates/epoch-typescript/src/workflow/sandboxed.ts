@@ -28,6 +28,12 @@ export class Client {
   readonly close = refusing('client.close()');
 }
 
+export class Verifier {
+  readonly verify = refusing('verifier.verify()');
+  readonly close = refusing('verifier.close()');
+}
+
+export const admit = refusing('admit()');
 export const connect = (): Client => new Client();
 export const currentAttempt = refusing('currentAttempt()');
 export const currentGrant = refusing('currentGrant()');

@@ -1,0 +1,136 @@
+// Verifies certificates in a resource. This folder repeats epoch-core's checks, in the same order, and the vectors in
+// tests/golden hold the two together. Change both together.
+//
+// | Subject | Files |
+// | --- | --- |
+// | The fencing rule | `fence.ts` |
+// | Certificates | `verify.ts` checks the signatures and the dates, and `claims.ts` the other claims. |
+// | Trust | `pins.ts`, `bundle.ts`, `signed-bundle.ts` and `statement.ts` read the texts that `trust.ts` adopts. |
+// | Following | `follower.ts` fetches (`node-chain.ts`) on a schedule (`schedule.ts`), and stores (`trust-file.ts`). |
+// | Parsing | `jws.ts`, `json.ts`, `fields.ts`, `key.ts` and `encoding.ts` throw the error in `invalid.ts`. |
+
+import process from 'node:process';
+import { wallMs } from '../clock.js';
+import { CannotVerify, IncarnationVoid, type Refused, UsageError } from '../errors.js';
+import type { ConnectOptions } from '../options.js';
+import { routeOf } from '../settings.js';
+import { checkName, checkOptions, kindOf, SIGNATURES_MAX, text, texts, whole } from '../values.js';
+import { AUDIENCE_BYTES_MAX } from './claims.js';
+import { trimmed } from './encoding.js';
+import { type Certificate, certificateFor, refusal, uncertified } from './fence.js';
+import { Follower } from './follower.js';
+import { Invalid, outcomeOf } from './invalid.js';
+import { parsePins, type Pins } from './pins.js';
+import { TrustFile } from './trust-file.js';
+import { type Demands, lacksBundle, needsNewerKeys, verifyToken } from './verify.js';
+
+const OPTIONS = ['pin', 'endpoints', 'audience', 'signatures', 'trustFile', 'ca', 'cert', 'key'];
+
+export interface VerifierOptions extends Pick<ConnectOptions, 'endpoints' | 'ca' | 'cert' | 'key'> {
+  /**
+   * The cluster's pin, from its operator. While the root key is replaced, give the old pin and then the new one, as
+   * a list or separated by a comma. Default: `EPOCH_PIN`.
+   */
+  pin?: string | readonly string[] | undefined;
+  /** The name that certificates must have in their audience. Without it, a certificate must name no audience. */
+  audience?: string | undefined;
+  /** How many different nodes must have signed a certificate. Default: 1. */
+  signatures?: number | undefined;
+  /** A file that keeps the trusted bundle, so that a restart cannot roll it back. Use one file for each process. */
+  trustFile?: string | undefined;
+}
+
+/**
+ * Verifies certificates under a pinned root key. It fetches the cluster's trust bundles at least every 5 s, in the
+ * background, and does not keep the process running. Make one for the whole program.
+ */
+export class Verifier {
+  readonly #demands: Demands;
+  readonly #follower: Follower;
+
+  /** Throws `UsageError` without a pin, or if the trust file is damaged. */
+  constructor(options: VerifierOptions = {}) {
+    checkOptions('new Verifier()', options, OPTIONS);
+    const { audience, signatures = 1, trustFile } = options;
+    const pins = pinsOf(options.pin ?? process.env.EPOCH_PIN ?? '');
+    this.#demands = {
+      audience: audience === undefined ? undefined : checkName('audience', audience, AUDIENCE_BYTES_MAX),
+      signatures: whole('signatures', signatures, 1, SIGNATURES_MAX),
+    };
+    const file = trustFile === undefined ? undefined : new TrustFile(text('trustFile', trustFile));
+    this.#follower = new Follower(pins, routeOf(options, { sendsToken: false }), file);
+  }
+
+  /**
+   * Checks that `token` is a valid certificate for `scope`. Build `scope` from what the request changes. If you copy
+   * it from the certificate, any valid certificate passes. Then call `admit`, which checks that the holder is not late.
+   *
+   * Throws `Refused` if the token is missing or invalid, and a retryable `Refused` with the status 503 while the
+   * verifier has no valid trust bundle.
+   */
+  async verify(token: string | readonly string[] | null | undefined, scope: string): Promise<Certificate> {
+    const follower = this.#follower;
+    if (typeof scope !== 'string') {
+      throw new UsageError(`verify() needs the resource's own scope, such as "reports/7", not ${kindOf(scope)}`);
+    }
+    if (follower.isClosed) throw new UsageError('the verifier is closed; make a new one');
+    const presented = tokenText(token);
+    const check = () => outcomeOf(() => verifyToken(presented, follower.trust, this.#demands, wallMs()));
+    await follower.schedule.caughtUp();
+    let claims = check();
+    if (claims instanceof Invalid && needsNewerKeys(claims)) {
+      await follower.schedule.demand();
+      claims = check();
+    }
+    if (follower.isCutOff) {
+      throw cannotVerify(
+        "the cluster has a root key that the resource's pin does not name: add the new pin from the cluster's " +
+          'operator to its list, and restart the resource; if it has that pin, check that it reaches the cluster',
+      );
+    }
+    if (claims instanceof Invalid) throw unverified(claims);
+    return certificateFor(scope, claims.fence);
+  }
+
+  /** Stops the fetches. A program needs this only if it replaces its verifier. */
+  close(): void {
+    this.#follower.close();
+  }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
+}
+
+function pinsOf(given: unknown): Pins {
+  const list = texts('pin', given).join();
+  if (trimmed(list) === '') {
+    throw new UsageError('the verifier has no pin; set EPOCH_PIN or the option pin to what `epochctl key pin` prints');
+  }
+  const pins = outcomeOf(() => parsePins(list));
+  if (pins instanceof Invalid) throw new UsageError(`pin: ${pins.message}`);
+  return pins;
+}
+
+/** The token comes from a request, so a wrong type is the sender's fault. Node's types allow a header to be a list. */
+function tokenText(token: unknown): string {
+  const single: unknown = (Array.isArray(token) && token.length <= 1 ? token[0] : token) ?? '';
+  if (typeof single !== 'string') throw uncertified(`the certificate must be one string, not ${kindOf(single)}`);
+  const presented = trimmed(single);
+  if (presented !== '') return presented;
+  throw uncertified('no certificate came with the write; acquire the scope and attach its certificate');
+}
+
+export function unverified(error: Invalid): Refused {
+  if (lacksBundle(error)) {
+    const causes = 'its pin or endpoints are wrong, or the cluster is down';
+    return cannotVerify(`the resource has no valid trust bundle: ${causes}`);
+  }
+  const message = `the certificate does not verify: ${error.message}`;
+  if (error.check === 'IncarnationVoid') return refusal(IncarnationVoid, 'INCARNATION_VOID', message);
+  return uncertified(message);
+}
+
+function cannotVerify(cause: string): Refused {
+  return refusal(CannotVerify, 'NOT_FORWARDED', `${cause}; try again later, with the same intent id`);
+}
