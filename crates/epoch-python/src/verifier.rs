@@ -4,7 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use epoch_client::{TrustFileError, TrustFollower, TrustSettings};
-use epoch_core::{Certificate, Reason, Refusal, Scope, SignedBundle, VerifyError, trimmed};
+use epoch_core::{
+    AUDIENCE_BYTES_MAX, Certificate, ClaimsError, Reason, Refusal, Scope, SignedBundle,
+    VerifyError, trimmed,
+};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use pyo3::prelude::*;
@@ -38,6 +41,12 @@ impl VerifierArguments {
                  pin= or in EPOCH_PIN",
             )
         })?;
+        if let Some(audience) = &self.audience
+            && !(1..=AUDIENCE_BYTES_MAX).contains(&audience.len())
+        {
+            let len = audience.len();
+            return Err(ErrorDetail::usage(ClaimsError::AudienceLength { len }));
+        }
         let settings = TrustSettings {
             audience: self.audience,
             signatures: self.signatures,
@@ -148,29 +157,27 @@ impl NativeVerifier {
         Ok(())
     }
 
-    /// Adopts bundles and statements as if a node had sent them. The golden vectors need this,
-    /// because no cluster serves their bundles.
-    fn adopt(
-        &self,
-        bundles: Vec<String>,
-        statements: Vec<String>,
-        now_ms: u64,
-    ) -> Result<(), ErrorDetail> {
-        let follower = self.0.get()?.started();
-        let follower = follower.ok_or_else(|| ErrorDetail::usage("the first fetch still runs"))?;
-        let verifier = follower.verifier();
+    /// Adopts a chain as if a node had sent it, and returns whether it was new. The golden vectors
+    /// need this, because no cluster serves their bundles.
+    fn adopt(&self, bundles: Vec<String>) -> Result<bool, ErrorDetail> {
         let chain = bundles.iter().map(|text| SignedBundle::parse(text));
-        let chain: Vec<_> = chain
-            .collect::<Result<_, _>>()
-            .map_err(ErrorDetail::usage)?;
-        if !chain.is_empty() {
-            verifier.adopt(&chain).map_err(ErrorDetail::usage)?;
-        }
-        for statement in &statements {
-            let adopted = verifier.adopt_statement(statement, now_ms);
-            adopted.map_err(ErrorDetail::usage)?;
-        }
-        Ok(())
+        let chain: Result<Vec<_>, _> = chain.collect();
+        let chain = chain.map_err(ErrorDetail::usage)?;
+        let adopted = self.started()?.verifier().adopt(&chain);
+        adopted.map_err(ErrorDetail::usage)
+    }
+
+    /// Like [`adopt`](Self::adopt), for an operator's statement.
+    fn adopt_statement(&self, text: &str, now_ms: u64) -> Result<bool, ErrorDetail> {
+        let adopted = self.started()?.verifier().adopt_statement(text, now_ms);
+        adopted.map_err(ErrorDetail::usage)
+    }
+}
+
+impl NativeVerifier {
+    fn started(&self) -> Result<TrustFollower, ErrorDetail> {
+        let follower = self.0.get()?.started();
+        follower.ok_or_else(|| ErrorDetail::usage("the first fetch still runs"))
     }
 }
 

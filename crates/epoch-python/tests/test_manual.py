@@ -90,6 +90,7 @@ OWNERS = {
     "objects": "epochd.Objects",
     "saver": "epochd.langgraph.FencedSaver",
     "store": "epochd.ObjectStore",
+    "verifier": "epochd.Verifier",
 }
 
 

@@ -7,7 +7,7 @@ import socket
 from pathlib import Path
 
 import pytest
-from support import epochctl
+from support import epochctl, former_grant
 
 import epochd
 
@@ -73,3 +73,14 @@ def test_a_renewed_file_is_read_by_a_running_client(tmp_path: Path) -> None:
         ca.write_text((folder / "client-ca.pem").read_text(), encoding="utf-16")
         with client.grant("renewed"):
             pass
+
+
+def test_a_verifier_fetches_over_tls() -> None:
+    folder = Path(os.environ["EPOCHD_TEST_CLUSTER"])
+    ca, cert, key = (folder / f"{name}.pem" for name in ("client-ca", "operator", "operator-key"))
+    with epochd.connect(ca=ca, cert=cert, key=key) as client:
+        token = former_grant(client, "verified").certificate
+    pin = os.environ["EPOCHD_TEST_PIN"]
+    epochd.Verifier(pin=pin, ca=ca).verify(token, "verified")
+    with pytest.raises(epochd.CannotVerify):
+        epochd.Verifier(pin=pin, ca=folder / "peer-ca.pem").verify(token, "verified")

@@ -1,10 +1,11 @@
-"""Tests `Verifier` and `admit` on a running cluster, and the answers of a resource that uses them."""
+"""Tests `Verifier` and `admit` on a running cluster, and a resource's answers."""
 
 from __future__ import annotations
 
 import json
 import os
 import socket
+import subprocess
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +15,8 @@ from typing import Any
 
 import httpx
 import pytest
-from support import Workers, epochctl, former_grant, in_event_loop
+from job_site import Site
+from support import Workers, epochctl, former_grant, in_event_loop, until
 
 import epochd
 from epochd import _verifier
@@ -68,7 +70,8 @@ def test_whatever_a_request_can_carry_is_refused_and_never_crashes(
     assert isinstance(refusal(verifier, token, scope.upper()), epochd.CertificateInvalid)
     for bad in ("", "a\nb", "a" * 10_000):
         assert refusal(verifier, token, bad).status == 400
-    assert refusal(verifier, former_grant(client, f"{scope}?").certificate, f"{scope}\ud800")
+    lookalike = former_grant(client, f"{scope}?").certificate
+    assert refusal(verifier, lookalike, f"{scope}\ud800").status == 400
 
 
 def test_audience_and_signatures_are_demanded(client: epochd.Client, scope: str) -> None:
@@ -92,7 +95,7 @@ def test_bad_settings_fail_in_the_constructor(
         ({"pin": "x"}, "epochd-root:"),
         ({"pin": [pin, pin]}, "listed twice"),
         ({"endpoints": "ftp://a"}, "ftp"),
-        ({"audience": ""}, "audience is empty"),
+        ({"audience": ""}, "audience has 0 bytes"),
         ({"signatures": 0}, "signatures"),
         ({"ca": tmp_path / "damaged"}, "check ca"),
         ({"trust_file": tmp_path / "damaged"}, "damaged"),
@@ -172,7 +175,7 @@ async def test_a_silent_cluster_stalls_an_event_loop_once(
     monkeypatch.setattr(_verifier, "_STALL_SECONDS_MAX", 60)
     assert "still waiting" in str(refusal(verifier, g.certificate, scope))
     monkeypatch.setattr(_verifier, "_FETCH_SECONDS_MAX", 0.01)
-    with pytest.raises(epochd.NoTrustBundle, match="still waiting"):
+    with pytest.raises(epochd.CannotVerify, match="still waiting"):
         await verifier.averify(g.certificate, scope)
 
 
@@ -243,3 +246,26 @@ def test_a_workers_client_raises_what_the_resource_has_refused(
         Resource.verifier = epochd.Verifier(endpoints=closed)
         with pytest.raises(epochd.NotForwarded, match="no valid trust bundle"):
             put(lambda *_: "")
+
+
+def test_a_new_root_key_cuts_off_a_verifier_that_lacks_its_pin(tmp_path: Path) -> None:
+    with Site(tmp_path) as site:
+        site.start_cluster(1)
+        old_pin, cut_off = os.environ["EPOCH_PIN"], epochd.Verifier()
+        with epochd.connect() as client:
+            old = former_grant(client, "a").certificate
+        cut_off.verify(old, "a")
+        epochctl("backup", "save", str(tmp_path / "backup"))
+        restore = ["restore", "backup", "--root-key=new", "--replace-root=create", "--out=restored"]
+        subprocess.run([os.environ["EPOCHD_BIN"], *restore], cwd=tmp_path, check=True)
+        site.restart_from("restored")
+        site.wait_for_service()
+        with epochd.connect() as client:
+            new = former_grant(client, "a").certificate
+        until(lambda: refusal(cut_off, new, "a").status == 503)
+        assert "add the new pin" in str(refusal(cut_off, old, "a"))
+
+        new_pin = epochctl("key", "pin", "--root", str(tmp_path / "new"))["pin"]
+        prepared = epochd.Verifier(pin=[old_pin, new_pin])
+        prepared.verify(new, "a")
+        assert isinstance(refusal(prepared, old, "a"), epochd.IncarnationVoid)

@@ -233,7 +233,10 @@ async fn the_wheel_is_built_without_tokios_signals() -> Result<()> {
 async fn the_package_connects_with_tls_files_and_tokens() -> Result<()> {
     let mut cluster = Cluster::init_with_certificates()?.started().await?;
     let mut python = Python::of(&cluster)?;
-    python.command.env("EPOCHD_TEST_CLUSTER", cluster.path());
+    python
+        .command
+        .env("EPOCHD_TEST_CLUSTER", cluster.path())
+        .env("EPOCHD_TEST_PIN", cluster.pin()?.to_string());
     python
         .run(&["-m", "pytest", "-q", "tests/test_tls.py"])
         .await?;

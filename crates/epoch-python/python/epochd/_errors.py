@@ -199,7 +199,7 @@ class NotForwarded(Unavailable):
     """The gateway cannot serve now, and has sent nothing to its upstream."""
 
 
-class NoTrustBundle(Refused, NotForwarded):
+class CannotVerify(Refused, NotForwarded):
     """A `Verifier` lacks the trust bundle to judge a certificate, which may well be valid."""
 
 
@@ -215,7 +215,7 @@ _BY_KIND: dict[str | None, type[Error]] = {
     "damaged fence": FenceDamaged,
     "in doubt": CallInDoubt,
     "lost": GrantLost,
-    "no bundle": NoTrustBundle,
+    "no bundle": CannotVerify,
     "no object": ObjectNotFound,
     "not ready": NotReady,
     "refused": Refused,

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from . import _native, _settings
 from ._calls import Calls, awaitable, calls
 from ._cluster import Redirect, redirects
-from ._errors import NoTrustBundle, UsageError, translated
+from ._errors import CannotVerify, UsageError, translated
 from ._reply import Reply
 from ._settings import Path, Settings, VerifierSettings, text
 from ._verify import now_ms
@@ -79,8 +79,6 @@ class Verifier:
         cert: Path | None = None,
         key: Path | None = None,
     ) -> None:
-        if audience == "":
-            raise UsageError("audience is empty; give the resource's name, or leave it out")
         pins = os.environ.get("EPOCH_PIN", "") if pin is None else pin
         self._settings = VerifierSettings(
             cluster=Settings(
@@ -135,7 +133,7 @@ class Verifier:
         return check.conclude()
 
     def _native(self) -> _native.Verifier:
-        """Returns the native verifier. A forked child gets a new one, and so does a test cluster."""
+        """Returns the native verifier. A fork or a test cluster causes a new one to be made."""
         if redirects:
             self._redirect = redirects[-1]
         own, redirect, made = calls(), self._redirect, self._made
@@ -174,7 +172,7 @@ class _Check:
     def conclude(self) -> Certificate:
         if (certificate := self.attempt()) is not None:
             return certificate
-        raise NoTrustBundle(
+        raise CannotVerify(
             "NOT_FORWARDED: the resource is still waiting for the cluster's trust bundles; try "
             "again later",
             {"reason": "NOT_FORWARDED"},

@@ -27,7 +27,7 @@ for _ in range(2):
 
 
 def wait_in_vain() -> None:
-    with suppress(epochd.NoTrustBundle):
+    with suppress(epochd.CannotVerify):
         epochd.Verifier(endpoints=silent).verify(token, scope)
 
 
