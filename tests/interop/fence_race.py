@@ -1,32 +1,32 @@
-"""Races two writers through the manual's fence examples, at every point between two statements.
+"""Races two writers through the transactions of "Fence a write", between any two statements.
 
-usage: fence_race.py sqlite FILE | postgres CONNINFO
+usage: fence_race.py SQLITE_FILE POSTGRES_CONNINFO
 
-The examples must be on PYTHONPATH. One writer is paused before its n-th statement while the other
-writer runs from start to end. If the other writer meets a lock, it gives up and runs again
-afterwards. So no thread is needed, and every run tries the same interleavings.
+One writer is paused before its n-th statement while the other writer runs from start to end. If the
+other writer meets a lock, it gives up and runs again afterwards. So no thread is needed, and every
+run tries the same interleavings.
 """
 
 import itertools
+import runpy
 import sqlite3
 import sys
-from contextlib import contextmanager, suppress
+from contextlib import suppress
+from pathlib import Path
 
-import fence_postgres
-import fence_sqlite
+import epochd
 import psycopg
-from fence import TABLE, Refused, compare, fence_of
+from epochd.testing import Cluster
 
+EXAMPLE = Path(__file__).parents[2] / "crates/epochd/docs/examples/late_write.py"
 LOCKED = (sqlite3.OperationalError, psycopg.errors.LockNotAvailable)
-KIND, PLACE = sys.argv[1:]
-EXAMPLE = {"sqlite": fence_sqlite, "postgres": fence_postgres}[KIND]
-SCOPES = (f"scope-{number}" for number in itertools.count())
+IDS = (f"race-{number}" for number in itertools.count())
 
-
-def connect():
-    if KIND == "sqlite":
-        return sqlite3.connect(PLACE, timeout=0)
-    return psycopg.connect(PLACE, autocommit=True, options="-c lock_timeout=50")
+TABLE = "CREATE TABLE fence (scope TEXT PRIMARY KEY, fence TEXT NOT NULL)"
+INSERT = "INSERT INTO fence VALUES (%(scope)s, '') ON CONFLICT DO NOTHING"
+SELECT = "SELECT fence FROM fence WHERE scope = %(scope)s FOR UPDATE"
+UPDATE = "UPDATE fence SET fence = %(fence)s WHERE scope = %(scope)s"
+STORE = "INSERT INTO report VALUES (%s, %s) ON CONFLICT (id) DO UPDATE SET body = excluded.body"
 
 
 class Interrupted:
@@ -51,97 +51,90 @@ class Interrupted:
         return self.db.__exit__(*error)
 
 
-@contextmanager
-def planted(db, claims):
-    """A deliberately wrong fence that must lose the race: it reads the row, and then writes it."""
-    new = fence_of(claims)
-    with db if KIND == "sqlite" else db.transaction():
-        row = db.execute(EXAMPLE.SELECT, new).fetchone()
-        if row:
-            compare(new, *row)
-        db.execute(EXAMPLE.INSERT, new)
-        db.execute(EXAMPLE.UPDATE, new)
-        yield
+class Omitting(Interrupted):
+    """A connection with a planted bug: it skips the statement that makes the lock hold."""
+
+    def __init__(self, db, omitted):
+        self.db, self.omitted = db, omitted
+
+    def execute(self, statement, *arguments):
+        return None if statement == self.omitted else self.db.execute(statement, *arguments)
 
 
-def claims(scope, epoch, incarnation="b", grant="g"):
-    fence = {"scope": scope, "incarnation": incarnation, "epoch": epoch, "grant": grant}
-    return {"sub": "worker", "fence": fence}
+def postgres_writer(verifier):
+    def write(db, token, id, body):
+        row = {"scope": f"reports/{id}"}
+        certificate = verifier.verify(token, row["scope"])
+        with db.transaction():
+            db.execute(INSERT, row)
+            stored = db.execute(SELECT, row).fetchone()
+            row["fence"] = epochd.admit(certificate, stored and stored[0])
+            if not stored:
+                # Only the planted bug gets here. It creates the row after the comparison.
+                db.execute("INSERT INTO fence SELECT %(scope)s, '' ON CONFLICT DO NOTHING", row)
+            db.execute(UPDATE, row)
+            db.execute(STORE, [id, body])
+
+    return write
 
 
-def write(fenced, db, scope, epoch):
-    with suppress(Refused), fenced(db, claims(scope, epoch)):
-        db.execute(f"INSERT INTO written SELECT count(*), '{scope}', {epoch} FROM written")
+def race(client, write, first, second, n, order, has_row):
+    """Runs one race. Returns the stored body, or None if there is no n-th statement."""
+    id = next(IDS)
+    tokens = {}
+    for name in ("oldest", "old", "new"):
+        with client.grant(f"reports/{id}") as grant:
+            tokens[name] = grant.certificate
 
+    def write_as(db, name):
+        with suppress(epochd.Refused):
+            write(db, tokens[name], id, name)
 
-def race(fenced, first, second, n, epochs, has_row):
-    """Runs one race. Returns the epochs in write order, or None if there is no n-th statement."""
-    scope = next(SCOPES)
     if has_row:
-        write(fenced, first, scope, 40)
+        write_as(first, "oldest")
     was_locked_out = []
 
     def other():
         try:
-            write(fenced, second, scope, epochs[1])
+            write_as(second, order[1])
         except LOCKED:
             was_locked_out.append(True)
 
     held = Interrupted(first, n, other)
-    write(fenced, held, scope, epochs[0])
+    write_as(held, order[0])
     if held.left >= 0:
         return None
     if was_locked_out:
-        write(fenced, second, scope, epochs[1])
-    rows = first.execute(f"SELECT epoch FROM written WHERE scope = '{scope}' ORDER BY number")
-    return [epoch for (epoch,) in rows.fetchall()]
+        write_as(second, order[1])
+    return first.execute(f"SELECT body FROM report WHERE id = '{id}'").fetchone()[0]
 
 
-def lost_races(fenced, first, second):
-    lost, raced = [], 0
-    for case in itertools.product(range(7), [(41, 42), (42, 41)], [False, True]):
-        written = race(fenced, first, second, *case)
-        if written is not None:
-            raced += 1
-            if written != sorted(written) or 42 not in written:
-                lost.append((case, written))
-    assert raced >= 16, raced
-    return lost
+def outcomes(client, write, connections):
+    cases = itertools.product(range(5), [("old", "new"), ("new", "old")], [False, True])
+    return {race(client, write, *connections, *case) for case in cases} - {None}
 
 
-def refusal(db, claims, **options):
-    try:
-        with EXAMPLE.fenced(db, claims, **options):
-            return None
-    except Refused as refused:
-        return str(refused)
-
-
-def check_rule(db):
-    assert refusal(db, claims("rule", 42)) is None
-    assert refusal(db, claims("rule", 42)) is None
-    assert refusal(db, claims("rule", 42, grant="other")) == "EPOCH_FORKED"
-    assert refusal(db, claims("rule", 43, incarnation="a")) == "INCARNATION_VOID"
-    assert refusal(db, claims("rule", 1, incarnation="c")) is None
-    revoked = {"fence": claims("rule", 2, incarnation="c")["fence"]}
-    assert refusal(db, revoked) == "CERTIFICATE_INVALID"
-    assert refusal(db, revoked, barrier=True) is None
-    assert refusal(db, claims("rule", 1, incarnation="c")) == "EPOCH_SUPERSEDED"
-
-
-def sqlite_dict_row(cursor, row):
-    return dict(sqlite3.Row(cursor, row))
+def check(client, write, connections, locking_statement):
+    assert outcomes(client, write, connections) == {"new"}
+    planted = [Omitting(db, locking_statement) for db in connections]
+    assert "old" in outcomes(client, write, planted), "the planted bug was not caught"
 
 
 def main():
-    first, second = connect(), connect()
-    first.execute(TABLE)
-    first.execute("CREATE TABLE written (number INTEGER, scope TEXT, epoch BIGINT)")
-    with_dicts = connect()
-    with_dicts.row_factory = psycopg.rows.dict_row if KIND == "postgres" else sqlite_dict_row
-    check_rule(with_dicts)
-    assert lost_races(EXAMPLE.fenced, first, second) == []
-    assert lost_races(planted, first, second), "the planted bug was not caught"
+    file, conninfo = sys.argv[1:]
+    with Cluster(), epochd.connect() as client:
+        example = runpy.run_path(str(EXAMPLE))
+        files = [sqlite3.connect(file, timeout=0) for _ in range(2)]
+        for db in files:
+            db.execute("PRAGMA synchronous = OFF")
+        files[0].execute(example["TABLE"])
+        check(client, example["write"], files, "BEGIN IMMEDIATE")
+
+        options = {"autocommit": True, "options": "-c lock_timeout=50"}
+        servers = [psycopg.connect(conninfo, **options) for _ in range(2)]
+        servers[0].execute(TABLE)
+        servers[0].execute("CREATE TABLE report (id TEXT PRIMARY KEY, body TEXT)")
+        check(client, postgres_writer(example["verifier"]), servers, INSERT)
 
 
 if __name__ == "__main__":

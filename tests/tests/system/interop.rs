@@ -16,8 +16,6 @@ use epoch_tests::{clock, load};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use crate::manual::EXAMPLES;
-
 pub(crate) const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/interop");
 
 pub(crate) fn python(script: &str) -> Result<Command> {
@@ -118,16 +116,6 @@ async fn stock_libraries_verify_certificates_on_a_clock_that_is_behind() -> Resu
             "{library}: {output:?}"
         );
     }
-
-    let mut example = python(&format!("{EXAMPLES}/late_write.py"))?;
-    let output = run(example
-        .env("EPOCHD_URL", shell.http()?.url())
-        .current_dir(folder))
-    .await?;
-    ensure!(
-        output.stdout.contains("refused: EPOCH_SUPERSEDED"),
-        "{output:?}"
-    );
     shell.cluster.unharmed()
 }
 

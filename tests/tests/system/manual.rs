@@ -50,7 +50,7 @@ pages! {
     #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_certificates_page_runs_as_printed: "resources/certificates.md" in Checkout;
     #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
-    the_fencing_page_runs_as_printed: "resources/fencing.md" in Checkout;
+    the_fencing_page_runs_as_printed: "resources/fencing.md" in Python;
     #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
     the_postgres_page_runs_as_printed: "resources/postgres.md" in Database;
     #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
@@ -215,6 +215,8 @@ mod slow {
     pages! {
         #[ignore = "needs tools (shell): run scripts/test slow"]
         the_addresses_page_runs_as_printed: "operate/addresses.md" in Empty;
+        #[ignore = "needs tools (shell): run scripts/test slow"]
+        the_resource_drills_page_runs_as_printed: "resources/drill.md" in Empty;
         #[ignore = "needs tools (shell, python, postgres): run scripts/test slow"]
         the_root_key_page_shuts_the_old_key_out: "operate/root-key.md" in RootKey;
         #[ignore = "needs tools (shell, python, postgres): run scripts/test slow"]

@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::binaries::{binary, installed};
+use epoch_tests::command_line::run;
 use epoch_tests::folder;
 use tokio::process::Command;
 
@@ -28,6 +29,19 @@ pub(crate) async fn run_tests(prefixes: &str, variables: &[(&str, &str)]) -> Res
     let status = status.await.context("starting Node.js")?;
     ensure!(status.success(), "{prefixes} ended with {status}");
     Ok(())
+}
+
+/// Returns a command for a program of the npm package's `test/languages`, compiled into `folder`.
+pub(crate) async fn program(folder: &Path, name: &str) -> Result<Command> {
+    let mut lay_out = Command::new("node");
+    lay_out
+        .arg(format!("{PACKAGE}/scripts/lay-out.js"))
+        .arg(folder)
+        .env("EPOCHD_TEST_NODE_MODULES", installed("node/node_modules")?);
+    run(&mut lay_out).await?.exits(0, &[])?;
+    let mut program = Command::new("node");
+    program.arg(folder.join(format!("test/languages/{name}.js")));
+    Ok(program)
 }
 
 macro_rules! suites {
@@ -54,6 +68,9 @@ suites! {
     requests_and_tool_calls_are_fenced_by_a_gateway: "test/gateway";
     #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test system"]
     users_tests_get_a_private_cluster: "test/testing";
+    #[ignore = "needs tools (node): run scripts/test system"]
+    a_resource_verifies_as_epoch_core_does:
+        "test/verifier/example test/verifier/resource test/verifier/vectors";
     #[ignore = "needs tools (node, postgres, temporal, valkey): run scripts/test system"]
     jobs_retries_replace_stuck_attempts: "test/jobs/quick";
 }
@@ -84,5 +101,7 @@ mod slow {
         paused_workers_are_refused_by_postgresql: "test/postgres/story";
         #[ignore = "needs tools (node, postgres, temporal, valkey): run scripts/test slow"]
         jobs_are_fenced_in_every_kind_of_redelivery: "test/jobs/slow";
+        #[ignore = "needs tools (node): run scripts/test slow"]
+        a_verifier_follows_rotations_and_restores: "test/verifier/slow";
     }
 }

@@ -92,9 +92,11 @@ write_git() {
     (cd "clone-$1" && epochctl git push -q --force origin "HEAD:refs/heads/$1" --scope "jobs/$1" --certificate "@../$2")
 }
 write_jwt() {
-    PYTHONPATH=$EXAMPLES python -c 'import sys, jwt, certificate
-keys = jwt.PyJWKClient("http://127.0.0.1:7600/.well-known/jwks.json")
-certificate.verify(open(sys.argv[1]).read().strip(), keys, sys.argv[2], sys.argv[3])' "$2" "$CLUSTER_ID" "jobs/$1"
+    python -c 'import sys, jwt
+token = open(sys.argv[1]).read().strip()
+key = jwt.PyJWKClient("http://127.0.0.1:7600/.well-known/jwks.json").get_signing_key_from_jwt(token)
+claims = jwt.decode(token, key, ["EdDSA"], issuer=sys.argv[2], leeway=30)
+assert claims["fence"]["scope"] == sys.argv[3]' "$2" "epochd:$CLUSTER_ID" "jobs/$1"
 }
 
 # Takes the scope jobs/$1, and writes to every resource. The certificate stays in the file $2.
