@@ -3,7 +3,6 @@
 
 use std::env;
 use std::fs;
-use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::GrantHandle;
@@ -12,10 +11,9 @@ use epoch_tests::binaries::{binary, installed};
 use epoch_tests::cluster::Cluster;
 use epoch_tests::command_line::run;
 use epoch_tests::postgres::Postgres;
-use tokio::process::Command;
 
 use crate::python::{Python, WORKFLOWS};
-use crate::typescript::PACKAGE;
+use crate::typescript;
 
 const NOTES: &str = "SET ROLE guard_owner;
     CREATE TABLE note (scope text, entry text);
@@ -40,19 +38,6 @@ async fn run_pytest(selection: &str) -> Result<()> {
         .env("TEMPORAL_BIN", installed("temporal/bin/temporal")?);
     let tests = format!("{WORKFLOWS}/{selection}");
     python.run(&["-m", "pytest", "-qs", &tests]).await
-}
-
-/// Returns a command for a program of the npm package's `test/languages`, compiled into `folder`.
-async fn typescript_program(folder: &Path, name: &str) -> Result<Command> {
-    let mut lay_out = Command::new("node");
-    lay_out
-        .arg(format!("{PACKAGE}/scripts/lay-out.js"))
-        .arg(folder)
-        .env("EPOCHD_TEST_NODE_MODULES", installed("node/node_modules")?);
-    run(&mut lay_out).await?.exits(0, &[])?;
-    let mut program = Command::new("node");
-    program.arg(folder.join(format!("test/languages/{name}.js")));
-    Ok(program)
 }
 
 async fn write_in_rust(cluster: &Cluster, url: &str, handle: &GrantHandle) -> Result<()> {
@@ -103,7 +88,7 @@ mod slow {
         let mut python = Python::without_cluster()?;
         python.command.envs(variables);
         python.run(&["-c", BEGIN_IN_PYTHON]).await?;
-        let mut typescript = typescript_program(folder.path(), "resume").await?;
+        let mut typescript = typescript::program(folder.path(), "resume").await?;
         run(typescript.envs(variables)).await?.exits(0, &[])?;
         let handle: GrantHandle = fs::read_to_string(&file)?.parse()?;
         write_in_rust(&cluster, &url, &handle).await?;
