@@ -67,6 +67,8 @@ mod trust;
 mod typescript;
 mod ui;
 mod upgrade;
+mod verifier_vectors;
+mod verifiers;
 mod watch;
 mod workflows;
 mod writers;
