@@ -217,10 +217,19 @@ export class NotForwarded extends Unavailable {
   declare readonly _NotForwarded: never;
 }
 
-/** A verifier has no valid trust bundle. It is a `Refused`, so that a resource needs only one handler. */
+/** A verifier has no valid trust bundle. This error is a `Refused`, and also a `NotForwarded`. */
 export class CannotVerify extends Refused {
-  protected static override readonly kinds = ['NotForwarded', 'Unavailable', ...Refused.kinds];
+  protected static override readonly kinds = ['CannotVerify', 'NotForwarded', 'Unavailable', ...Refused.kinds];
+  declare readonly _CannotVerify: never;
+  declare readonly _NotForwarded: never;
+  declare readonly _Unavailable: never;
   override readonly retryable = true;
+}
+
+/** A stored fence is not a text that `admit` has returned. The fault is the resource's, so this is no `Refused`. */
+export class FenceDamaged extends EpochError {
+  protected static override readonly kinds = ['FenceDamaged', ...EpochError.kinds];
+  declare readonly _FenceDamaged: never;
 }
 
 const BY_REASON = new Map<unknown, typeof EpochError>([

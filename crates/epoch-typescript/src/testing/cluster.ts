@@ -15,8 +15,8 @@ export interface ClusterOptions {
   /** The number of nodes, from 1 to 9. Default: 1. */
   nodes?: number;
   /**
-   * Whether every client of this process uses the test cluster, whatever endpoints and credentials it was
-   * given. Child processes then inherit the cluster's `env` in place of the developer's variables. Default:
+   * Whether every client and verifier of this process uses the test cluster, whatever endpoints, credentials and pin
+   * it was given. Child processes then inherit the cluster's `env` in place of the developer's variables. Default:
    * true.
    */
   redirect?: boolean;

@@ -9,6 +9,7 @@ const OF_A_CLUSTER =
 
 interface Target {
   readonly endpoints: readonly string[] | undefined;
+  readonly pin: string | undefined;
   readonly env: Readonly<Record<string, string | undefined>>;
 }
 
@@ -16,7 +17,8 @@ interface Target {
 let layers: Target[] = [];
 
 export function addRedirect(target: Target): void {
-  if (layers.length < 2) layers = [{ endpoints: testHooks.redirect, env: Object.fromEntries(variables()) }];
+  const { redirect: endpoints, redirectPin: pin } = testHooks;
+  if (layers.length < 2) layers = [{ endpoints, pin, env: Object.fromEntries(variables()) }];
   layers.push(target);
   applyRedirect();
 }
@@ -31,6 +33,7 @@ export function applyRedirect(): void {
   for (const [name] of variables()) Reflect.deleteProperty(process.env, name);
   Object.assign(process.env, layers.at(-1)?.env);
   testHooks.redirect = layers.at(-1)?.endpoints;
+  testHooks.redirectPin = layers.at(-1)?.pin;
 }
 
 function variables(): [string, string | undefined][] {

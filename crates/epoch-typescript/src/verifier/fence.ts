@@ -3,7 +3,8 @@
 // Invariant: a scope's fence never falls, and a write is admitted only under the grant that is at the fence
 // afterwards. Otherwise a paused holder could wake up and overwrite its successor's work.
 
-import { CertificateInvalid, EpochForked, IncarnationVoid, type Refused, Superseded, UsageError } from '../errors.js';
+import { CertificateInvalid, EpochForked, FenceDamaged, IncarnationVoid, type Refused } from '../errors.js';
+import { Superseded, UsageError } from '../errors.js';
 import { checkOptions, kindOf } from '../values.js';
 import { sha256 } from './encoding.js';
 import { UUID } from './fields.js';
@@ -63,7 +64,7 @@ export function certificateFor(scope: string, fence: Fence): Certificate {
  * result, in the same atomic step as the write. Before the scope's first write, `storedFence` is null, undefined or
  * empty.
  *
- * Throws `Refused` if the write must not happen, and `UsageError` if `storedFence` is damaged.
+ * Throws `Refused` if the write must not happen, and `FenceDamaged` if `storedFence` is damaged.
  */
 export function admit(
   certificate: Certificate,
@@ -100,7 +101,7 @@ function checkAbove({ incarnation, epoch }: Certificate, stored: string): void {
   const [, fenceIncarnation = '', digits] = STORED.exec(stored) ?? [];
   const fenceEpoch = Number(digits);
   if (!Number.isSafeInteger(fenceEpoch) || fenceEpoch === 0) {
-    throw new UsageError(
+    throw new FenceDamaged(
       `the stored fence is damaged: it has ${stored.length} characters, and begins with ${quoted(stored)}; ` +
         'store the 86 characters that admit() returns unchanged, and check that their column is wide enough',
     );

@@ -14,6 +14,7 @@ import { wallMs } from '../clock.js';
 import { CannotVerify, IncarnationVoid, type Refused, UsageError } from '../errors.js';
 import type { ConnectOptions } from '../options.js';
 import { routeOf } from '../settings.js';
+import { testHooks } from '../test-hooks.js';
 import { checkName, checkOptions, kindOf, SIGNATURES_MAX, text, texts, whole } from '../values.js';
 import { AUDIENCE_BYTES_MAX } from './claims.js';
 import { trimmed } from './encoding.js';
@@ -46,34 +47,36 @@ export interface VerifierOptions extends Pick<ConnectOptions, 'endpoints' | 'ca'
  */
 export class Verifier {
   readonly #demands: Demands;
-  readonly #follower: Follower;
+  #follower: Follower;
+  /** The endpoints of the test cluster that the follower follows, if it follows one. */
+  #redirect: readonly string[] | undefined;
 
   /** Throws `UsageError` without a pin, or if the trust file is damaged. */
   constructor(options: VerifierOptions = {}) {
     checkOptions('new Verifier()', options, OPTIONS);
     const { audience, signatures = 1, trustFile } = options;
-    const pins = pinsOf(options.pin ?? process.env.EPOCH_PIN ?? '');
     this.#demands = {
       audience: audience === undefined ? undefined : checkName('audience', audience, AUDIENCE_BYTES_MAX),
       signatures: whole('signatures', signatures, 1, SIGNATURES_MAX),
     };
     const file = trustFile === undefined ? undefined : new TrustFile(text('trustFile', trustFile));
-    this.#follower = new Follower(pins, routeOf(options, { sendsToken: false }), file);
+    this.#follower =
+      this.#redirected() ??
+      new Follower(pinsOf(options.pin ?? process.env.EPOCH_PIN ?? ''), routeOf(options, { sendsToken: false }), file);
   }
 
   /**
    * Checks that `token` is a valid certificate for `scope`. Build `scope` from what the request changes. If you copy
    * it from the certificate, any valid certificate passes. Then call `admit`, which checks that the holder is not late.
    *
-   * Throws `Refused` if the token is missing or invalid, and a retryable `Refused` with the status 503 while the
-   * verifier has no valid trust bundle.
+   * Throws `Refused` if the token is missing or invalid, and `CannotVerify`, which is a retryable `Refused`, while
+   * the verifier has no valid trust bundle.
    */
   async verify(token: string | readonly string[] | null | undefined, scope: string): Promise<Certificate> {
-    const follower = this.#follower;
     if (typeof scope !== 'string') {
       throw new UsageError(`verify() needs the resource's own scope, such as "reports/7", not ${kindOf(scope)}`);
     }
-    if (follower.isClosed) throw new UsageError('the verifier is closed; make a new one');
+    const follower = this.#currentFollower();
     const presented = tokenText(token);
     const check = () => outcomeOf(() => verifyToken(presented, follower.trust, this.#demands, wallMs()));
     await follower.schedule.caughtUp();
@@ -99,6 +102,24 @@ export class Verifier {
 
   [Symbol.dispose](): void {
     this.close();
+  }
+
+  #currentFollower(): Follower {
+    if (this.#follower.isClosed) throw new UsageError('the verifier is closed; make a new one');
+    const redirected = this.#redirected();
+    if (redirected) {
+      this.#follower.close();
+      this.#follower = redirected;
+    }
+    return this.#follower;
+  }
+
+  /** Returns a new follower if another test cluster has started. It leaves the real cluster's trust file alone. */
+  #redirected(): Follower | undefined {
+    const { redirect, redirectPin } = testHooks;
+    if (!redirect || !redirectPin || redirect === this.#redirect) return undefined;
+    this.#redirect = redirect;
+    return new Follower(pinsOf(redirectPin), { origins: redirect.map((address) => `http://${address}`) }, undefined);
   }
 }
 

@@ -1,0 +1,162 @@
+// Tests how the verifier follows bundles, with stand-ins for nodes that lag, fail or belong elsewhere.
+
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { lstatSync, mkdtempSync, readFileSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs';
+import { createServer } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { describe, test, type TestContext } from 'node:test';
+import { NotForwarded, Refused, Verifier, type VerifierOptions } from 'epochd';
+import { jwtPart } from '../../../src/certificates.js';
+import { STATEMENT } from '../../../src/verifier/jws.js';
+import { run, until } from '../../support/cluster.js';
+import { warningsWith } from '../../support/warnings.js';
+import { bundle, nowS, pinOf, signed, token } from '../signing.js';
+
+const NEXT_ROOT = 101;
+
+/** Serves `bundles`, one on each page. Without bundles, it answers as a proxy does whose node is down. */
+async function standIn(t: TestContext, ...bundles: string[]) {
+  const node = { bundles, statements: [] as string[], requests: 0, endpoint: '', isFrozen: false };
+  const numberOf = (text = '') => Number(jwtPart(text, 1).sequence);
+  const server = createServer(({ url = '' }, response) => {
+    node.requests++;
+    const page = node.bundles.filter((text) => numberOf(text) > Number(url.split('=')[1])).slice(0, 1);
+    const body = { bundles: page, statements: node.statements, sequence: numberOf(node.bundles.at(-1)) };
+    if (node.bundles.length === 0) response.writeHead(502).end();
+    else if (!node.isFrozen) response.end(JSON.stringify(body));
+  });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  t.after(() => server.close().closeAllConnections());
+  node.endpoint = `127.0.0.1:${(server.address() as AddressInfo).port}`;
+  return node;
+}
+
+function following(t: TestContext, nodes: { endpoint: string }[], options: VerifierOptions = {}) {
+  const verifier = new Verifier({ pin: pinOf(), endpoints: nodes.map(({ endpoint }) => endpoint), ...options });
+  t.after(() => verifier.close());
+  /** Resolves to the HTTP status that a resource would answer with. */
+  return (presented: string) =>
+    verifier.verify(presented, 'a').then(
+      () => 200,
+      (error: unknown) => (error instanceof Refused ? error.status : assert.fail(String(error))),
+    );
+}
+
+function pathIn(t: TestContext): string {
+  const folder = mkdtempSync(join(tmpdir(), 'epochd-trust-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  return join(folder, 'trust.json');
+}
+
+describe('a verifier', { concurrency: true }, () => {
+  test('reads all pages, and skips nodes that are down, frozen or under another root', async (t) => {
+    const frozen = Object.assign(await standIn(t, bundle({})), { isFrozen: true });
+    const others = [await standIn(t), await standIn(t, bundle({ root: NEXT_ROOT, key: 9 })), frozen];
+    const status = following(t, [...others, await standIn(t, bundle({}), bundle({ sequence: 2, key: 2 }))]);
+    assert.deepEqual([await status(token(2)), await status(token(1))], [200, 401]);
+  });
+
+  test('fetches at once for an unknown key, and not again for each made-up one', async (t) => {
+    const [lagging, node] = [await standIn(t, bundle({})), await standIn(t, bundle({}))];
+    const status = following(t, [node, lagging]);
+    assert.equal(await status(token(1)), 200);
+    node.bundles.push(bundle({ sequence: 2, key: 2 }));
+    assert.deepEqual(await Promise.all([status(token(2)), status(token(2))]), [200, 200]);
+    for (let key = 10; key < 60; key++) assert.equal(await status(token(key)), 401);
+    assert.ok(node.requests + lagging.requests < 50);
+  });
+
+  test('learns of a retired key by itself, and keeps that bundle through a rollback and an outage', async (t) => {
+    const first = bundle({ maxAge: 1 });
+    const node = await standIn(t, first);
+    const status = following(t, [node]);
+    assert.equal(await status(token(1)), 200);
+    node.bundles.push(bundle({ sequence: 2, key: 2, maxAge: 1 }));
+    await until(async () => (await status(token(1))) === 401);
+    for (const bundles of [[first], [first, bundle({ sequence: 2, key: 1 })], []]) {
+      const { requests } = Object.assign(node, { bundles });
+      await until(() => node.requests > requests + 6);
+      assert.deepEqual([await status(token(1)), await status(token(2))], [401, 200]);
+    }
+    assert.equal(warningsWith(`${node.endpoint} are refused: there are two different bundles`), 1);
+  });
+
+  test('answers 503 without a valid bundle, and recovers', async (t) => {
+    const node = await standIn(t);
+    using verifier = new Verifier({ pin: pinOf(), endpoints: node.endpoint });
+    const error = await verifier.verify(token(1), 'a').catch((thrown: unknown) => thrown);
+    assert.ok(error instanceof Refused && error instanceof NotForwarded && error.retryable);
+    assert.deepEqual([error.status, error.reason, error.headers['retry-after']], [503, 'NOT_FORWARDED', '1']);
+    await until(() => warningsWith(`refuses every write: http://${node.endpoint} (it answered 502`));
+
+    node.bundles = [bundle({ iat: nowS() - 2 * 86_400, maxAge: 1 })];
+    const status = following(t, [node]);
+    assert.equal(await status(token(1)), 503);
+    node.bundles.push(bundle({ sequence: 2 }));
+    await until(async () => (await status(token(1))) === 200);
+  });
+
+  test("follows the operator's statement", async (t) => {
+    const node = await standIn(t, bundle({ maxAge: 1 }));
+    const status = following(t, [node]);
+    const ahead = token(1, (Date.now() + 2 * 86_400_000) * 1024);
+    assert.equal(await status(ahead), 401);
+    const statement = { kind: 'max_future', seconds: 3 * 86_400 };
+    node.statements = ['damaged', signed(STATEMENT, 100, { iat: nowS(), exp: nowS() + 600, jti: 'j', statement })];
+    await until(async () => (await status(ahead)) === 200);
+  });
+
+  test('does not roll back across a restart with a trust file, which may be a link', async (t) => {
+    const trustFile = pathIn(t);
+    symlinkSync('real', trustFile);
+    const node = await standIn(t, bundle({}), bundle({ sequence: 2, key: 2 }));
+    assert.equal(await following(t, [node], { trustFile })(token(2)), 200);
+    assert.ok(lstatSync(trustFile).isSymbolicLink());
+    assert.equal(statSync(trustFile).mode & 0o777, 0o600);
+    const restarted = following(t, [await standIn(t, bundle({}))], { trustFile });
+    assert.deepEqual([await restarted(token(1)), await restarted(token(2))], [401, 200]);
+
+    const stored = readFileSync(trustFile, 'utf8');
+    for (const content of ['', stored.replace(/\.\w/g, '.A'), stored.replace('0a:', '0b:')]) {
+      writeFileSync(trustFile, content);
+      assert.throws(() => following(t, [node], { trustFile }), /UsageError: the trust file .* restore the file/);
+    }
+    assert.throws(() => following(t, [node], { trustFile: `${trustFile}-none/a` }), /folder that this user can write/);
+  });
+
+  test('goes on to a listed root key, and answers 503 after an unlisted one, also after a restart', async (t) => {
+    const trustFile = pathIn(t);
+    const node = await standIn(t, bundle({ maxAge: 1 }));
+    const listed = following(t, [node], { pin: [pinOf(), pinOf(NEXT_ROOT)] });
+    const unlisted = following(t, [node], { trustFile });
+    assert.deepEqual([await listed(token(1)), await unlisted(token(1))], [200, 200]);
+    node.bundles = [bundle({ root: NEXT_ROOT, key: 2 })];
+    assert.deepEqual([await listed(token(2)), await listed(token(1))], [200, 401]);
+    assert.deepEqual([await unlisted(token(2)), await unlisted(token(1))], [503, 503]);
+    assert.equal(await following(t, [await standIn(t)], { trustFile })(token(1)), 503);
+    assert.equal(await following(t, [node], { trustFile, pin: `${pinOf()},${pinOf(NEXT_ROOT)}` })(token(2)), 200);
+  });
+
+  test('lets a script end, and fetches before its next verdict if the process was frozen', async (t) => {
+    const node = await standIn(t, bundle({ maxAge: 1 }));
+    const source = `import { text } from 'node:stream/consumers';
+      import { Verifier } from 'epochd';
+      const verifier = new Verifier();
+      const verdict = () => verifier.verify(process.argv[1], 'a').then(({ epoch }) => epoch, ({ status }) => status);
+      console.log(await verdict());
+      await text(process.stdin);
+      // The freeze outlasts the time by which a fetch may be late.
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1600);
+      console.log(await verdict());`;
+    const env = { EPOCH_PIN: `\uFEFF${pinOf()}\r\n`, EPOCHCTL_ENDPOINTS: node.endpoint };
+    const script = run(process.execPath, ['--input-type=module', '--eval', source, token(1)], { env });
+    script.child.stdout?.once('data', () => {
+      node.bundles.push(bundle({ sequence: 2, key: 2 }));
+      script.child.stdin?.end();
+    });
+    assert.deepEqual(await script, { stdout: '42\n401\n', stderr: '' });
+  });
+});
