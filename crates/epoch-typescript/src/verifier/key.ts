@@ -10,13 +10,18 @@ export class Key {
   /** The key is imported at its first use, because most keys of a chain are never used. */
   #imported: KeyObject | undefined;
 
-  /** `x` is any 32 bytes as base64url. If they are no curve point, or one of small order, no signature verifies. */
+  /** `x` is any 32 bytes as base64url. If they are no curve point, no signature verifies. */
   constructor(readonly x: string) {
     this.id = sha256(`{"crv":"Ed25519","kty":"OKP","x":"${x}"}`, 'base64url');
   }
 
   hasSigned(text: string, signature: Uint8Array): boolean {
-    this.#imported ??= createPublicKey({ format: 'jwk', key: { kty: 'OKP', crv: 'Ed25519', x: this.x } });
-    return verify(null, Buffer.from(text), this.#imported, signature);
+    try {
+      this.#imported ??= createPublicKey({ format: 'jwk', key: { kty: 'OKP', crv: 'Ed25519', x: this.x } });
+      return verify(null, Buffer.from(text), this.#imported, signature);
+    } catch {
+      // Deno throws if the key is no curve point.
+      return false;
+    }
   }
 }
