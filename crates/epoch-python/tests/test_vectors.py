@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import socket
 from base64 import urlsafe_b64encode
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -118,11 +118,12 @@ def test_bundles_statements_and_quorum_certificates_are_judged_as_in_rust(offlin
     for vector in TRUST["quorum_certificates"]["valid"]:
         scope = vector["payload"]["fence"]["scope"]
         assert verifier.verify(vector["text"], scope).epoch == vector["payload"]["fence"]["epoch"]
-    for vectors, take in [
+    cases: list[tuple[Any, Callable[[str], object]]] = [
         (TRUST["quorum_certificates"]["invalid"], lambda text: verifier.verify(text, scope)),
         (TRUST["bundles"]["invalid_after_the_first"], lambda text: native.adopt([text])),
         (TRUST["statements"]["invalid"], lambda text: native.adopt_statement(text, offline.now_ms)),
-    ]:
+    ]
+    for vectors, take in cases:
         for vector in vectors:
             with pytest.raises(epochd.Error) as refused, translated():
                 take(vector["text"])

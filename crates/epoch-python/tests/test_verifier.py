@@ -114,7 +114,8 @@ def test_admit_takes_only_a_verified_certificate_and_a_stored_text(
     client: epochd.Client, scope: str
 ) -> None:
     g: Any = former_grant(client, scope)
-    for unverified in (g, g.certificate, None):
+    others: list[Any] = [g, g.certificate, None]
+    for unverified in others:
         with pytest.raises(epochd.UsageError, match="verify"):
             epochd.admit(unverified, None)
         with pytest.raises(epochd.UsageError, match="verify"):
@@ -153,6 +154,13 @@ def test_without_a_bundle_the_caller_is_told_to_retry_unless_a_trust_file_has_on
     assert (refused.status, refused.retryable, refused.headers["retry-after"]) == (503, True, "1")
     epochd.Verifier(trust_file=file).verify(token, scope)
     epochd.Verifier(trust_file=file, endpoints=closed).verify(token, scope)
+
+
+def test_an_outage_is_logged_once(caplog: pytest.LogCaptureFixture, closed: str) -> None:
+    verifier = epochd.Verifier(endpoints=closed)
+    for _ in range(3):
+        refusal(verifier, "token", "a")
+    assert caplog.text.count("pin or endpoints are wrong") == 1
 
 
 def test_threads_share_a_verifier_from_its_first_use(client: epochd.Client, scope: str) -> None:

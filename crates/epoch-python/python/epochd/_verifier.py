@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 
 from . import _native, _settings
-from ._calls import Calls, awaitable, calls
+from ._calls import Calls, awaitable, calls, log
 from ._cluster import Redirect, redirects
 from ._errors import CannotVerify, UsageError, translated
 from ._reply import Reply
@@ -102,6 +103,7 @@ class Verifier:
         self._made: tuple[Calls, Redirect | None, _native.Verifier] | None = None
         #: The last fetch that outlasted its wait in an event loop.
         self._overdue: Reply | None = None
+        self._has_warned = False
 
     def verify(self, token: str | bytes | None, scope: str) -> Certificate:
         """Returns the certificate in `token`, or raises `Refused`.
@@ -113,24 +115,38 @@ class Verifier:
         in 30 s. In an event loop, that wait ends after a second, so prefer `averify` there.
         """
         check = _Check(self._native(), token, scope)
-        if (certificate := check.attempt()) is not None:
-            return certificate
-        if not _is_in_event_loop():
-            check.fetch().wait(_FETCH_SECONDS_MAX)
-        elif self._overdue is None or self._overdue.done():
-            # A slow fetch stalls the loop once, and not once for each request.
-            fetched = check.fetch()
-            if not fetched.wait(_STALL_SECONDS_MAX):
-                self._overdue = fetched
-        return check.conclude()
+        with self._warning_once():
+            if (certificate := check.attempt()) is not None:
+                return certificate
+            if not _is_in_event_loop():
+                check.fetch().wait(_FETCH_SECONDS_MAX)
+            elif self._overdue is None or self._overdue.done():
+                # A slow fetch stalls the loop once, and not once for each request.
+                fetched = check.fetch()
+                if not fetched.wait(_STALL_SECONDS_MAX):
+                    self._overdue = fetched
+            return check.conclude()
 
     async def averify(self, token: str | bytes | None, scope: str) -> Certificate:
         """Does what `verify` does, without blocking the event loop."""
         check = _Check(self._native(), token, scope)
-        if (certificate := check.attempt()) is not None:
-            return certificate
-        await asyncio.wait([awaitable(check.fetch())], timeout=_FETCH_SECONDS_MAX)
-        return check.conclude()
+        with self._warning_once():
+            if (certificate := check.attempt()) is not None:
+                return certificate
+            await asyncio.wait([awaitable(check.fetch())], timeout=_FETCH_SECONDS_MAX)
+            return check.conclude()
+
+    @contextmanager
+    def _warning_once(self) -> Iterator[None]:
+        """Logs the start of each outage. Otherwise only the resource's callers would see it."""
+        try:
+            yield
+        except CannotVerify as refused:
+            if not self._has_warned:
+                log.warning("a verifier answers 503: %s", refused)
+            self._has_warned = True
+            raise
+        self._has_warned = False
 
     def _native(self) -> _native.Verifier:
         """Returns the native verifier. A fork or a test cluster causes a new one to be made."""
@@ -144,6 +160,8 @@ class Verifier:
                 settings = dataclasses.replace(settings, cluster=cluster, trust_file=None)
             with translated():
                 made = self._made = own, redirect, _native.Verifier(own.runtime, settings)
+            # After a fork, the parent's fetch never ends.
+            self._overdue = None
         return made[2]
 
 

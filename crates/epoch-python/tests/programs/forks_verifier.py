@@ -3,6 +3,7 @@
 usage: forks_verifier.py TOKEN SCOPE SILENT_ENDPOINT
 """
 
+import logging
 import os
 import sys
 import threading
@@ -31,5 +32,6 @@ def wait_in_vain() -> None:
         epochd.Verifier(endpoints=silent).verify(token, scope)
 
 
+logging.getLogger("epochd").setLevel(logging.ERROR)
 threading.Thread(target=wait_in_vain, daemon=True).start()
 verifier.verify(token, scope)

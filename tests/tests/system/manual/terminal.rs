@@ -150,14 +150,11 @@ fn shell(ports: &Ports) -> Result<Command> {
         .env("EPOCHD_CLIENT_PORT", ports.client().to_string())
         .env("EPOCHD_PEER_PORT", ports.peer().to_string())
         .env("EPOCHD_ADMIN_PORT", ports.admin().to_string())
-        .env("EPOCHD_URL", on_ports("http://127.0.0.1:7600", ports))
         .env(
             "EPOCHCTL_ENDPOINTS",
             on_ports("127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602", ports),
         )
         .env("PIP_NO_INDEX", "1")
-        // The wheels may be missing, because most pages need no Python.
-        .envs(installed("python/wheels").map(|wheels| ("PIP_FIND_LINKS", wheels)))
         .envs(std::env::var("PYTHONPYCACHEPREFIX").map(|cache| ("PYTHONPYCACHEPREFIX", cache)))
         .stdin(Stdio::null())
         .process_group(0);
