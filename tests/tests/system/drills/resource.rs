@@ -12,14 +12,17 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use epoch_tests::clock;
-use epoch_tests::cluster::{array, text};
+use epoch_tests::cluster::array;
 use epoch_tests::command_line::{ProcessOutput, Subprocess, run_long};
 use epoch_tests::postgres::Postgres;
 use epoch_tests::setting::setting;
+use serde_json::Value;
 use tokio::process::Command;
 
 use self::project::Project;
 use self::store::{Kind, Store};
+
+const QUESTIONS: usize = 5;
 
 /// Makes the scripts' drills print JSON, and start the server under test.
 const PRELUDE: &str = r#"epochctl() { "$EPOCHCTL_BIN" "$@" -o json --epochd "$EPOCHD_BIN"; }"#;
@@ -50,8 +53,8 @@ SQL
 export PGCLIENTENCODING=UTF8
 psql='psql -XAtq -v ON_ERROR_STOP=1'
 epochctl drill run resource --prefix reports/ \
-  --start-command "epochctl guard install --writer app --replace-pin --pin \$EPOCH_PIN &&
-    $psql $EPOCHCTL_DATABASE -f table.sql" \
+  --start-command "epochctl guard install --database $ADMIN_URL --writer app \
+    --replace-pin --pin \$EPOCH_PIN && $psql $ADMIN_URL -f table.sql" \
   --write-command "$psql $DATABASE_URL -f begin.sql -f write.sql" \
   --barrier-command "$psql $DATABASE_URL -f begin.sql -f barrier.sql" \
   --read-command "$psql $DATABASE_URL -v key=\"\$DRILL_KEY\" -f read.sql"
@@ -68,30 +71,27 @@ epochctl drill run resource --prefix reports/ \
 
 /// Checks that the drill names `mistake` and no other, or without one, that every question passed.
 fn check_verdict(ran: &ProcessOutput, mistake: Option<&str>) -> Result<()> {
-    ran.exits(mistake.is_some().into(), &[])?;
     let result = ran.json()?;
-    let questions = array(&result["drills"][0], "questions")?;
-    ensure!(
-        result["passed"] == mistake.is_none() && questions.len() == 5,
-        "{result}"
-    );
+    let drill = &result["drills"][0];
+    let questions = array(drill, "questions")?;
     let mut named = BTreeSet::new();
     for question in questions {
-        ensure!(
-            mistake.is_some() || text(question, "verdict")? == "passed",
-            "{question}"
-        );
-        named.extend(
-            array(question, "mistakes")?
-                .iter()
-                .map(|name| name.as_str()),
-        );
+        named.extend(array(question, "mistakes")?.iter().map(Value::as_str));
     }
+    let passed = questions
+        .iter()
+        .filter(|question| question["verdict"] == "passed");
+    let is_right = named.into_iter().eq(mistake.map(Some))
+        && (passed.count() == QUESTIONS) == mistake.is_none()
+        && result["passed"] == mistake.is_none();
     ensure!(
-        named.iter().copied().eq(mistake.map(Some)),
-        "named {named:?}: {result}"
+        is_right,
+        "{}: {} {}",
+        result["report"],
+        drill["questions"],
+        drill["checks"]
     );
-    Ok(())
+    ran.exits(mistake.is_some().into(), &[])
 }
 
 /// Runs the drill in `script` as often as the environment says. Every run must judge rightly.
@@ -108,7 +108,11 @@ async fn drill(
         let began = clock::boot();
         let ran = run_long(&mut project.bash(&format!("{PRELUDE}\n{script}"))?).await?;
         times.push(clock::since(began));
-        failures.extend(check_verdict(&ran, mistake).err());
+        failures.extend(
+            check_verdict(&ran, mistake)
+                .err()
+                .map(|error| error.to_string()),
+        );
     }
     times.sort();
     let seconds = |index| times.get(index).map_or(0.0, Duration::as_secs_f64);
@@ -123,8 +127,9 @@ async fn drill(
     }
     ensure!(
         failures.is_empty(),
-        "reports are in {:?}: {failures:#?}",
-        project.path()
+        "reports are in {:?}:\n{}",
+        project.path(),
+        failures.join("\n")
     );
     Ok(())
 }
@@ -179,7 +184,7 @@ mod slow {
         let postgres = Postgres::start().await?;
         postgres.sql("postgres", "CREATE ROLE app LOGIN").await?;
         let mut project = Project::empty()?;
-        project.export("EPOCHCTL_DATABASE", &postgres.url("test", "postgres"));
+        project.export("ADMIN_URL", &postgres.url("test", "postgres"));
         project.export("DATABASE_URL", &postgres.url("app", "postgres"));
         drill("the PostgreSQL guard", project, POSTGRES, None).await
     }
