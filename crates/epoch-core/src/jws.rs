@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::encoding::{self, encode};
 use crate::json::{self, JsonObject};
 use crate::keys::{KeyId, VerifyingKey};
+use crate::small_order::has_small_order;
 
 /// The maximum number of keys that sign one payload: one for each node of the largest cluster.
 pub const PARTS_MAX: usize = 9;
@@ -147,7 +148,7 @@ impl<'a> SignedText<'a> {
 
 impl JwsPart<'_> {
     pub(crate) fn check(&self, key: &VerifyingKey) -> Result<(), JwsError> {
-        let valid = check(&key.decoding, Algorithm::EdDSA, self.signed, self.signature)?;
+        let valid = key.verifies(self.signed, self.signature)?;
         valid
             .then_some(())
             .ok_or(JwsError::Signature { kid: self.kid })
@@ -184,12 +185,14 @@ impl VerifyingKey {
     #[must_use]
     pub fn has_signed(&self, kind: TextKind, payload: &str, signature: &Signature) -> bool {
         let signed = kind.signing_input(self.id(), payload);
-        check(
-            &self.decoding,
-            Algorithm::EdDSA,
-            &signed,
-            &encode(signature),
-        ) == Ok(true)
+        self.verifies(&signed, &encode(signature)) == Ok(true)
+    }
+
+    /// Whether `signature`, in base64url, is this key's signature of `signed`.
+    pub(crate) fn verifies(&self, signed: &str, signature: &str) -> Result<bool, JwsError> {
+        Ok(check(&self.decoding, Algorithm::EdDSA, signed, signature)?
+            && !has_small_order(self.as_bytes())
+            && !has_small_order(&decode(signature)?))
     }
 }
 

@@ -3,8 +3,6 @@
 //!
 //! After a change, run this test with `EPOCHD_GOLDEN=rewrite`.
 
-#![expect(clippy::unwrap_used, reason = "the input is fixed")]
-
 mod certificates;
 mod chains;
 mod mutations;

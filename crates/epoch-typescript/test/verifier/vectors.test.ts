@@ -100,8 +100,7 @@ test('every scenario ends as it does in epoch-core', () => {
       differences.push(`${scenario.name}: ${step.name}: ${JSON.stringify(found)}`);
     }
   }
-  // node:crypto refuses a key of small order, for which anyone can sign, and aws-lc accepts it. No node makes one.
-  assert.deepEqual(differences, ['weak keys: the neutral point: {"error":"Signature"}']);
+  assert.deepEqual(differences, []);
 });
 
 test("certificates are accepted with their claims, or refused in epoch-core's words", () => {
