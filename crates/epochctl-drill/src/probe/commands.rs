@@ -23,6 +23,14 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 const SHOWN_CHARS_MAX: usize = 400;
 /// The shell's exit codes for a program that cannot be run, and for one that is not found.
 const NOT_RUN: [i32; 2] = [126, 127];
+/// The user's settings that are for another cluster than a private one.
+const CLUSTER_SETTINGS: [&str; 5] = [
+    "EPOCHCTL_CA",
+    "EPOCHCTL_CERT",
+    "EPOCHCTL_KEY",
+    "EPOCHCTL_SESSION",
+    "EPOCHCTL_TOKEN_FILE",
+];
 const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 
 /// A user's resource, as the drill `resource` reaches it. Each command is a shell script.
@@ -88,7 +96,7 @@ fn without_certificate(output: String, certificate: &str) -> String {
 pub(super) struct Commands<'a> {
     pub(super) resource: &'a UserResource,
     /// The variables that every command gets. `None` removes a variable.
-    environment: Vec<(OsString, Option<OsString>)>,
+    environment: Vec<(&'static str, Option<OsString>)>,
     folder: TempDir,
     /// The start command, and the file with its output.
     started: Option<(RefCell<Shell>, PathBuf)>,
@@ -98,19 +106,14 @@ impl<'a> Commands<'a> {
     pub(super) fn new(resource: &'a UserResource, access: &Access, is_own: bool) -> Result<Self> {
         let folder = TempDir::with_prefix("epochd-drill-")?;
         let endpoints: Vec<_> = access.endpoints.iter().map(ToString::to_string).collect();
-        // The user's token and TLS settings are for another cluster than a private one.
-        let is_foreign = |name: &OsString| {
-            let name = name.to_string_lossy();
-            is_own && name.starts_with("EPOCHCTL_") && name != "EPOCHCTL_BIN"
-        };
-        let names = std::env::vars_os().map(|(name, _)| name);
-        let mut environment: Vec<_> = names.filter(is_foreign).map(|name| (name, None)).collect();
+        let foreign = CLUSTER_SETTINGS.iter().filter(|_| is_own);
+        let mut environment: Vec<_> = foreign.map(|name| (*name, None)).collect();
         let set: [(&str, OsString); 3] = [
             ("EPOCH_PIN", access.pin.to_string().into()),
             ("EPOCHCTL_ENDPOINTS", endpoints.join(",").into()),
             ("EPOCH_BUNDLE_FILE", folder.path().join("bundles").into()),
         ];
-        environment.extend(set.map(|(name, value)| (name.into(), Some(value))));
+        environment.extend(set.map(|(name, value)| (name, Some(value))));
         Ok(Self {
             resource,
             environment,

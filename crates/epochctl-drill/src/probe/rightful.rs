@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
-use epoch_core::Scope;
+use anyhow::Result;
+use epoch_core::{Reason, Scope};
 use epoch_lab::{Mistake, Question};
-use futures::future::try_join_all;
+use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::examiner::{Checked, Examiner, Miss, refusal_of};
-use crate::caller::HeldGrant;
+use crate::caller::{HeldGrant, refusal};
 
 const QUESTION: Question = Question::Rightful;
 /// How long a resource may take to start, or to learn new keys.
@@ -106,14 +106,22 @@ async fn neighbouring_grants(examiner: &Examiner<'_>) -> Checked<[HeldGrant; 2]>
     examiner.holder.acquire(&scope).await?;
     for _ in 0..BURSTS_MAX {
         let burst = (0..BURST).map(|_| examiner.holder.acquire(&scope));
-        let mut grants = try_join_all(burst).await?;
+        let mut grants = Vec::new();
+        for granted in join_all(burst).await {
+            match granted {
+                // Other nodes do not sign for a grant that has already ended.
+                Err(error) if refusal(&error) == Some(Reason::EpochSuperseded) => {}
+                granted => grants.push(granted?),
+            }
+        }
         grants.sort_by_key(|grant| grant.epoch);
-        let [low, high] = grants.last_chunk().context("a burst is too small")?;
-        if high.epoch.get() - low.epoch.get() == 1 {
+        if let [.., low, high] = &grants[..]
+            && high.epoch.get() - low.epoch.get() == 1
+        {
             return Ok([low.clone(), high.clone()]);
         }
     }
-    let why = "the cluster never granted two epochs within one millisecond";
+    let why = "the cluster certified no two epochs within one millisecond";
     Err(Miss::Untested(why.to_owned()))
 }
 
