@@ -3,7 +3,9 @@
 mod check;
 mod command_line;
 mod lock;
+mod mistakes;
 mod planted;
+mod resource;
 mod running;
 
 use std::collections::BTreeSet;

@@ -2,6 +2,7 @@
 
 mod attempts;
 mod listings;
+mod questions;
 
 use epoch_core::SessionHash;
 use serde_json::{Value, json};
@@ -328,8 +329,8 @@ fn a_file_that_is_no_history_is_refused_with_the_line() {
         (" \n".to_owned(), "it is empty"),
         ("<html>".to_owned(), "line 1: expected value at column 1"),
         (
-            good.replace("\"format\":1", "\"format\":4"),
-            "line 1: the format is 4",
+            good.replace("\"format\":1", "\"format\":5"),
+            "line 1: the format is 5",
         ),
         (
             good[good.find('\n').unwrap()..].to_owned(),

@@ -146,13 +146,14 @@ async fn a_history_that_is_cut_off_is_incomplete_and_accused_of_nothing() -> Res
 
 #[tokio::test]
 #[ignore = "too slow for core: run scripts/test system"]
-async fn a_stored_history_of_format_2_is_judged_with_its_nodes_listings() -> Result<()> {
-    let mut gzip = std::process::Command::new("gzip");
-    gzip.current_dir(env!("CARGO_MANIFEST_DIR"));
-    let history = gzip
-        .args(["-dc", "samples/drill-history-2.jsonl.gz"])
-        .output()?;
-    let verdict = &verdicts(&[history.stdout], 0).await?[0];
-    assert_eq!(verdict["history"]["grants"], 310);
+async fn stored_histories_of_formats_2_and_3_are_judged_with_their_listings() -> Result<()> {
+    for (format, grants) in [(2, 310), (3, 125)] {
+        let mut gzip = std::process::Command::new("gzip");
+        gzip.current_dir(env!("CARGO_MANIFEST_DIR"));
+        let file = format!("samples/drill-history-{format}.jsonl.gz");
+        let history = gzip.args(["-dc", &file]).output()?;
+        let verdict = &verdicts(&[history.stdout], 0).await?[0];
+        assert_eq!(verdict["history"]["grants"], grants);
+    }
     Ok(())
 }

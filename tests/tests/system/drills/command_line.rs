@@ -23,6 +23,13 @@ async fn mistakes_are_named_before_anything_starts() -> Result<()> {
         ("run all --cluster --accept-disruption".to_owned(), "--pin"),
         ("run all --accept-disruption".to_owned(), "--cluster"),
         ("run all --epochd /nowhere".to_owned(), "no file /nowhere"),
+        ("run resource".to_owned(), "needs --write-command and"),
+        ("run resource leader-kill".to_owned(), "runs alone"),
+        ("run all --read-command true".to_owned(), "runs alone"),
+        (
+            "run resource --write-command true --read-command true --cluster".to_owned(),
+            "add --pin",
+        ),
         (
             format!("run Leader_Kill --epochd /bin/true --out {out}"),
             "an earlier run",

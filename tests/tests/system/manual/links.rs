@@ -62,6 +62,19 @@ pub(crate) fn dead_links(path: &Path) -> Result<Vec<String>> {
 
 #[test]
 #[ignore = "too slow for core: run scripts/test system"]
+fn every_page_that_the_resource_drill_names_exists() {
+    let source = include_str!("../../../../crates/epoch-lab/src/mistake.rs");
+    let links = source.split('"').filter(|text| text.contains(".md"));
+    let links: Vec<_> = links.collect();
+    assert!(!links.is_empty());
+    let index = Path::new(ROOT).join("crates/epochd/docs/README.md");
+    for link in links {
+        assert!(is_alive(&index, link), "{link}");
+    }
+}
+
+#[test]
+#[ignore = "too slow for core: run scripts/test system"]
 fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
     for path in ["README.md", ".github", "crates", "tests"] {
         let dead = dead_links(&Path::new(ROOT).join(path))?;
