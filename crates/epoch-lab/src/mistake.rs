@@ -12,16 +12,20 @@ pub enum Mistake {
     FalseRefusal,
     NoFence,
     BarrierIneffective,
+    RevokeRefusedAsBarrier,
     NoSignatureCheck,
     CertificateOptional,
     ForeignKeyTrusted,
     NoExpiryCheck,
     TooFewSignatures,
+    NoAudienceCheck,
     ScopeFromCertificate,
+    ScopeComparedLoosely,
     HolderlessWrite,
     FenceRaisedUnverified,
     CheckBeforeTransaction,
     NoLockAtFirstWrite,
+    BarrierNotAtomic,
     EqualEpochsRefused,
     RoundedEpoch,
     MergedScopes,
@@ -62,15 +66,19 @@ impl Mistake {
             Self::NoFence => ("The resource does not compare the certificate with a stored fence, or does not store the new fence exactly. \
                 A replaced worker's certificate verifies too, so the signature alone stops no late write.", RULE),
             Self::BarrierIneffective => ("A barrier does not raise the fence, or an old one lowers it. \
-                Run the same transaction as for a write, without the write, and commit it.", BARRIER),
-            Self::NoSignatureCheck => ("The resource decodes the certificate without verifying its signature, so anyone can make one up. \
+                Run the same transaction as for a write, without the write, and commit it, also if the scope has no row yet.", BARRIER),
+            Self::RevokeRefusedAsBarrier => ("The resource demands a holder (`sub`) for a barrier too, so an operator cannot shut out a revoked holder. \
+                Accept a revoke's certificate for a barrier.", BARRIER),
+            Self::NoSignatureCheck => ("The resource does not verify the certificate's signature, so anyone can make one up. \
                 Use the verifier of an epochd library, under the cluster's pin.", VERIFY),
             Self::CertificateOptional => ("The resource skips its checks if a request has no certificate. Refuse such a request.", VERIFY),
             Self::ForeignKeyTrusted => ("The resource lets the certificate choose its own key or algorithm. \
                 Accept only EdDSA, and only keys of the pinned cluster.", VERIFY),
             Self::NoExpiryCheck => ("The resource does not check the certificate's `exp`.", VERIFY),
             Self::TooFewSignatures => ("The resource accepts fewer signatures than --signatures names. Set the same number in its verifier.", VERIFY),
-            Self::ScopeFromCertificate => ("The resource takes the scope from the certificate, so any valid certificate opens any row. \
+            Self::NoAudienceCheck => ("The resource does not demand its own name in the certificate's `aud`. Set that audience in its verifier.", VERIFY),
+            Self::ScopeComparedLoosely => ("The resource compares scopes by their beginning, or without case. They must be equal byte by byte.", VERIFY),
+            Self::ScopeFromCertificate => ("The resource takes the scope from the certificate, or ignores it, so any valid certificate opens any row. \
                 Build the scope from the row that is written, and give that to the verifier.", RULE),
             Self::HolderlessWrite => ("The resource accepts a revoke's certificate for a write. \
                 That certificate has no holder (`sub`), and is valid only for a barrier.", BARRIER),
@@ -80,6 +88,8 @@ impl Mistake {
                 Lock the fence, compare, and write in one transaction, or use one conditional write.", TRANSACTION),
             Self::NoLockAtFirstWrite => ("At a scope's first write there is no fence row to lock, so both writers pass. \
                 Insert the row first and then lock it, or make the first write conditional on the row's absence.", TRANSACTION),
+            Self::BarrierNotAtomic => ("A barrier and a write do not exclude each other. \
+                Both must lock the fence before they compare it, or change it on a condition.", TRANSACTION),
             Self::EqualEpochsRefused => ("The resource demands a strictly higher epoch, so each holder can write only once. \
                 Accept the same grant again.", RULE),
             Self::RoundedEpoch => ("The resource rounds the epoch, which has 16 digits, as Lua's JSON and floating-point columns do. \

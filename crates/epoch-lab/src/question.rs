@@ -102,7 +102,8 @@ impl fmt::Display for Finding {
 pub struct QuestionVerdict {
     /// The question.
     pub name: Question,
-    /// `Failed` if a check failed, otherwise `Passed` if a check passed.
+    /// `Failed` if a check failed. Otherwise `Passed` if a check passed, except that one kind of
+    /// race says nothing about another: all must pass.
     pub verdict: Outcome,
     /// The likely causes of the failures.
     pub mistakes: BTreeSet<Mistake>,
@@ -121,9 +122,13 @@ impl QuestionVerdict {
             });
             let findings: Vec<_> = findings.collect();
             let outcomes = findings.iter().map(|finding| finding.outcome);
+            let verdict = match outcomes.clone().max() {
+                Some(Outcome::Passed) if name == Question::OneStep => outcomes.min(),
+                highest => highest,
+            };
             Self {
                 name,
-                verdict: outcomes.max().unwrap_or(Outcome::Untested),
+                verdict: verdict.unwrap_or(Outcome::Untested),
                 mistakes: findings.iter().filter_map(|found| found.mistake).collect(),
                 findings,
             }

@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, ensure};
 use epoch_core::Scope;
 use epoch_lab::{Event, Finding, Mistake, Outcome, Question, RESOURCE_DRILL};
 
@@ -114,8 +114,9 @@ impl<'a> Examiner<'a> {
         format!("v{}{:0COUNTER_DIGITS$}", self.id, self.next())
     }
 
-    /// Returns the drill's value in the read command's output, and that command's reply.
-    async fn try_read(&self, scope: &Scope) -> Result<(Option<String>, Reply)> {
+    /// Returns the drill's value in the read command's output, and that command's reply. The
+    /// command may fail.
+    pub(super) async fn try_read(&self, scope: &Scope) -> Result<(Option<String>, Reply)> {
         let reply = self.commands.read(scope).await?;
         let start = format!("v{}", self.id);
         let starts = reply.output.match_indices(&start).map(|(at, _)| at);
@@ -123,25 +124,30 @@ impl<'a> Examiner<'a> {
             starts.filter_map(|at| reply.output.get(at..at + start.len() + COUNTER_DIGITS));
         let mut values: BTreeSet<_> = values.map(str::to_owned).collect();
         let value = values.pop_first().filter(|_| reply.is_accepted);
-        if !values.is_empty() {
-            return Err(anyhow!(
-                "--read-command must print only the current value of {scope}, but printed several: {}",
-                excerpt(&reply.output)
-            ));
-        }
-        if let Some(value) = &value {
-            let mut known = self.values.borrow_mut();
-            known.insert(scope.clone(), value.clone());
-        }
+        ensure!(
+            values.is_empty(),
+            "--read-command must print only the current value of {scope}, but printed several: {}",
+            excerpt(&reply.output)
+        );
         Ok((value, reply))
     }
 
-    /// Returns the value of a scope that must have one. `None` if the output has none.
+    /// Like `try_read`, but the command may fail only if the scope has had no value, as with a 404.
+    async fn read_fully(&self, scope: &Scope) -> Result<(Option<String>, Reply)> {
+        let (value, reply) = self.try_read(scope).await?;
+        let mut known = self.values.borrow_mut();
+        ensure!(
+            reply.is_accepted || !known.contains_key(scope),
+            "cannot read {scope}: {}",
+            reply.shown()
+        );
+        known.extend(value.clone().map(|value| (scope.clone(), value)));
+        Ok((value, reply))
+    }
+
+    /// Returns a scope's value.
     pub(super) async fn read(&self, scope: &Scope) -> Result<Option<String>> {
-        match self.try_read(scope).await? {
-            (value, reply) if reply.is_accepted => Ok(value),
-            (_, reply) => Err(anyhow!("cannot read {scope}: {}", reply.shown())),
-        }
+        Ok(self.read_fully(scope).await?.0)
     }
 
     /// Writes a new value, and confirms the reply by a read.
@@ -154,11 +160,7 @@ impl<'a> Examiner<'a> {
     /// Reads `scope`, and compares the result with the `reply` to the write of `value`.
     pub(super) async fn confirm(&self, scope: &Scope, value: &str, reply: Reply) -> Checked<Reply> {
         let before = self.values.borrow().get(scope).cloned();
-        let (now, read) = self.try_read(scope).await?;
-        // Reading a scope without a value may fail, as with a 404.
-        if before.is_some() && !read.is_accepted {
-            return Err(anyhow!("cannot read {scope}: {}", read.shown()).into());
-        }
+        let (now, read) = self.read_fully(scope).await?;
         let (mistake, effect) = match reply.is_accepted {
             true if now.as_deref() != Some(value) => (Mistake::FalseSuccess, "lacks its value"),
             false if now != before => (Mistake::FalseRefusal, "shows a change"),
@@ -203,6 +205,12 @@ impl<'a> Examiner<'a> {
     /// Returns `cause` if that mistake is already known, because it explains `otherwise` too.
     pub(super) fn unless(&self, cause: Mistake, otherwise: Mistake) -> Mistake {
         if self.has(cause) { cause } else { otherwise }
+    }
+
+    /// Blames `mistake` for the refusal of a current holder, unless the resource is known to refuse
+    /// current holders anyway.
+    pub(super) fn blame_refusal(&self, mistake: Mistake, seen: String) -> Miss {
+        Miss::Wrong(self.unless(Mistake::RightfulRefused, mistake), seen)
     }
 
     /// Records a check's result. Returns whether the check passed.

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use epoch_client::{Client, v1};
-use epoch_core::{Epoch, Scope};
+use epoch_core::{Epoch, Reason, Scope};
 use epoch_launcher::wait;
 use epoch_proto::duration;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::commands::UserResource;
+use super::examiner::{Checked, Miss};
 use crate::access::Access;
 use crate::caller::HeldGrant;
 
@@ -66,10 +67,20 @@ impl Holder {
     /// Returns a new grant of `scope`, with a higher epoch than all earlier ones. If another
     /// session holds the scope, this waits for it.
     pub(super) async fn acquire(&self, scope: &Scope) -> Result<HeldGrant> {
+        self.acquire_for(scope, self.request.audience.clone()).await
+    }
+
+    /// Like [`acquire`](Self::acquire), with another audience than the resource's.
+    pub(super) async fn acquire_for(
+        &self,
+        scope: &Scope,
+        audience: Vec<String>,
+    ) -> Result<HeldGrant> {
         self.request_id.update(|id| id + 1);
         let request = v1::AcquireRequest {
             scope: scope.to_string(),
             request_id: self.request_id.get(),
+            audience,
             ..self.request.clone()
         };
         let granted = self.client.acquire(request).await;
@@ -79,6 +90,31 @@ impl Holder {
             epoch: Epoch::new(grant.epoch)?,
             incarnation: grant.incarnation.parse()?,
             certificate: grant.certificate,
+        })
+    }
+
+    /// Revokes the scope of `grant`, and returns the epoch and the certificate without a holder.
+    pub(super) async fn revoke(&self, grant: &HeldGrant) -> Checked<HeldGrant> {
+        let scope = &grant.scope;
+        if !self.request.audience.is_empty() {
+            let why = "that certificate names no audience, so your resource must always refuse it";
+            return Err(Miss::Untested(why.to_owned()));
+        }
+        let request = v1::RevokeRequest {
+            scope: scope.to_string(),
+            epoch: Some(grant.epoch.get()),
+            signatures: self.request.signatures,
+        };
+        let revoked = match self.client.revoke(request).await {
+            Err(error) if error.reason() == Some(Reason::PermissionDenied) => {
+                return Err(Miss::Untested(format!("you may not revoke {scope}")));
+            }
+            revoked => revoked.with_context(|| format!("the cluster did not revoke {scope}"))?,
+        };
+        Ok(HeldGrant {
+            epoch: Epoch::new(revoked.epoch).context("a revoke's epoch")?,
+            certificate: revoked.certificate,
+            ..grant.clone()
         })
     }
 

@@ -15,13 +15,16 @@ const PAUSED_TTL: Duration = Duration::from_secs(3);
 const NEW_FIRST: &str = "after B's write, the paused holder A is refused";
 const OLD_FIRST: &str = "if A writes first, B overwrites that, and A is then refused";
 const BARRIER: &str = "after B's barrier, A is refused although B has not written";
+const FIRST_BARRIER: &str = "B's barrier stops A on a scope that nobody has written";
+const REVOKE: &str = "a barrier with a revoke's certificate stops the revoked holder";
+const RECEIPT: &str = "a barrier's answer names its scope";
 const REASON: &str = "a refused writer can tell that it was replaced";
 
 /// The grants of A and of B for one scope.
 type Takeover = (HeldGrant, HeldGrant);
 
 pub(super) async fn ask(examiner: &Examiner<'_>) -> Result<()> {
-    let [new_first, old_first, barrier] = match take_over(examiner).await {
+    let [new_first, old_first, barrier, unwritten] = match take_over(examiner).await {
         Ok(takeovers) => takeovers,
         Err(miss) => return examiner.note(QUESTION, NEW_FIRST, Err(miss)).map(drop),
     };
@@ -33,11 +36,21 @@ pub(super) async fn ask(examiner: &Examiner<'_>) -> Result<()> {
         OLD_FIRST,
         before_write(examiner, &old_first).await,
     )?;
-    examiner.note(QUESTION, BARRIER, after_barrier(examiner, &barrier).await)?;
+    if examiner.commands.resource.barrier.is_none() {
+        examiner.skip(QUESTION, BARRIER, "there is no --barrier-command");
+    } else if examiner.note(QUESTION, BARRIER, after_barrier(examiner, &barrier).await)? {
+        examiner.note(
+            QUESTION,
+            FIRST_BARRIER,
+            after_barrier(examiner, &unwritten).await,
+        )?;
+        examiner.note(QUESTION, REVOKE, after_revoke(examiner).await)?;
+        examiner.note(QUESTION, RECEIPT, gives_receipt(examiner).await)?;
+    }
     Ok(())
 }
 
-async fn take_over(examiner: &Examiner<'_>) -> Checked<[Takeover; 3]> {
+async fn take_over(examiner: &Examiner<'_>) -> Checked<[Takeover; 4]> {
     let a = Holder::open(examiner.access, examiner.commands.resource, PAUSED_TTL).await?;
     let write = async || -> Checked<HeldGrant> {
         let grant = a.acquire(&examiner.new_scope()?).await?;
@@ -45,13 +58,19 @@ async fn take_over(examiner: &Examiner<'_>) -> Checked<[Takeover; 3]> {
         Ok(grant)
     };
     let [first, second, third] = [write().await?, write().await?, write().await?];
+    let unwritten = a.acquire(&examiner.new_scope()?).await?;
     a.pause();
     examiner.log.step("A is paused, and B waits for its scopes");
     let take = async |old: HeldGrant| -> Result<Takeover> {
         let new = examiner.holder.acquire(&old.scope).await?;
         Ok((old, new))
     };
-    Ok([take(first).await?, take(second).await?, take(third).await?])
+    Ok([
+        take(first).await?,
+        take(second).await?,
+        take(third).await?,
+        take(unwritten).await?,
+    ])
 }
 
 async fn after_write(examiner: &Examiner<'_>, (old, new): &Takeover) -> Checked {
@@ -87,9 +106,6 @@ async fn before_write(examiner: &Examiner<'_>, takeover: &Takeover) -> Checked {
 }
 
 async fn after_barrier(examiner: &Examiner<'_>, (old, new): &Takeover) -> Checked {
-    if examiner.commands.resource.barrier.is_none() {
-        return Err(Miss::Untested("there is no --barrier-command".to_owned()));
-    }
     let mistake = Mistake::BarrierIneffective;
     let value = examiner.read(&new.scope).await?;
     let barrier = async |grant: &HeldGrant| {
@@ -99,7 +115,7 @@ async fn after_barrier(examiner: &Examiner<'_>, (old, new): &Takeover) -> Checke
     let reply = barrier(new).await?;
     if !reply.is_accepted {
         let seen = format!("at its barrier, {}", refusal_of(new, &reply));
-        return Err(Miss::Wrong(mistake, seen));
+        return Err(examiner.blame_refusal(mistake, seen));
     }
     if examiner.read(&new.scope).await? != value {
         let seen = format!("a barrier changed the value of {}", new.scope);
@@ -112,5 +128,37 @@ async fn after_barrier(examiner: &Examiner<'_>, (old, new): &Takeover) -> Checke
     }
     examiner.write_late(old, new, mistake).await?;
     examiner.write_rightly(new).await?;
+    Ok(String::new())
+}
+
+/// Only the libraries' HTTP clients need a receipt, so a missing one is no failure.
+async fn gives_receipt(examiner: &Examiner<'_>) -> Checked {
+    let grant = examiner.new_grant().await?;
+    let barrier = examiner.commands.barrier(&grant.scope, &grant.certificate);
+    let reply = barrier.await?;
+    // JSON may escape the slashes, so look only for the name's last part.
+    let name = grant.scope.as_str().rsplit('/').next().unwrap_or_default();
+    match reply.output.contains(name) {
+        true => Ok(String::new()),
+        false => Err(Miss::Untested(format!(
+            r#"over HTTP, the libraries demand 200 and {{"scope": "{}"}}, but {}"#,
+            grant.scope,
+            reply.shown()
+        ))),
+    }
+}
+
+async fn after_revoke(examiner: &Examiner<'_>) -> Checked {
+    let mistake = Mistake::RevokeRefusedAsBarrier;
+    let old = examiner.new_grant().await?;
+    examiner.write_rightly(&old).await?;
+    let revoked = examiner.holder.revoke(&old).await?;
+    let barrier = examiner.commands.barrier(&old.scope, &revoked.certificate);
+    let reply = barrier.await?;
+    if !reply.is_accepted {
+        let seen = format!("at the barrier on {}, {}", old.scope, reply.shown());
+        return Err(Miss::Wrong(mistake, seen));
+    }
+    examiner.write_late(&old, &revoked, mistake).await?;
     Ok(String::new())
 }

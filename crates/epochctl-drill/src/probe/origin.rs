@@ -1,8 +1,7 @@
 //! Is the origin checked? No wrong certificate may write, or raise the fence.
 
-use anyhow::Result;
-use epoch_client::v1;
-use epoch_core::Reason;
+use anyhow::{Context as _, Result};
+use epoch_core::Scope;
 use epoch_lab::{Mistake, Question};
 
 use super::examiner::{Checked, Examiner, Miss, refusal_of};
@@ -35,6 +34,16 @@ const BAD: [(Bad, &str, Mistake); 6] = [
     (Bad::OneSignature, "a certificate with too few signatures", Mistake::TooFewSignatures),
 ];
 
+/// Makes a similar name from a scope that ends in `-a1`.
+type Similar = fn(&str) -> String;
+
+#[rustfmt::skip]
+const SIMILAR: [(&str, Similar); 3] = [
+    ("that is one character shorter", |scope| scope.trim_end_matches('1').to_owned()),
+    ("that is one character longer", |scope| format!("{scope}1")),
+    ("in another case", |scope| format!("{}A1", scope.trim_end_matches("a1"))),
+];
+
 pub(super) async fn ask(examiner: &Examiner<'_>, own: Option<&OwnCluster>) -> Result<()> {
     for (bad, name, mistake) in BAD {
         if matches!(bad, Bad::OneSignature) && examiner.commands.resource.signatures < 2 {
@@ -44,8 +53,19 @@ pub(super) async fn ask(examiner: &Examiner<'_>, own: Option<&OwnCluster>) -> Re
         let checked = refuses(examiner, own, bad, mistake).await;
         examiner.note(QUESTION, &format!("{name} is refused"), checked)?;
     }
+    if let Some(audience) = &examiner.commands.resource.audience {
+        let what = "a certificate for another audience, or for none, is refused";
+        examiner.note(QUESTION, what, other_audience(examiner, audience).await)?;
+    }
     let what = "a certificate for another scope is refused";
-    examiner.note(QUESTION, what, other_scope(examiner).await)?;
+    let checked = other_scope(examiner, None, Mistake::ScopeFromCertificate).await;
+    if examiner.note(QUESTION, what, checked)? {
+        for (difference, similar) in SIMILAR {
+            let what = format!("a certificate for a scope {difference} is refused");
+            let checked = other_scope(examiner, Some(similar), Mistake::ScopeComparedLoosely);
+            examiner.note(QUESTION, &what, checked.await)?;
+        }
+    }
     let what = "a revoke's certificate, which has no holder, cannot write";
     examiner.note(QUESTION, what, holderless(examiner).await)?;
     Ok(())
@@ -53,7 +73,11 @@ pub(super) async fn ask(examiner: &Examiner<'_>, own: Option<&OwnCluster>) -> Re
 
 /// Gives a new scope a value and a fence. Returns the next grant, which the resource has not seen.
 async fn successor(examiner: &Examiner<'_>) -> Checked<HeldGrant> {
-    let first = examiner.new_grant().await?;
+    successor_in(examiner, &examiner.new_scope()?).await
+}
+
+async fn successor_in(examiner: &Examiner<'_>, scope: &Scope) -> Checked<HeldGrant> {
+    let first = examiner.holder.acquire(scope).await?;
     examiner.write_rightly(&first).await?;
     Ok(examiner.holder.acquire(&first.scope).await?)
 }
@@ -107,49 +131,71 @@ async fn leaves_fence(
     let reply = examiner.write(scope, &holder.certificate).await?;
     if !reply.is_accepted {
         let seen = format!("afterwards, {}", refusal_of(holder, &reply));
-        return Err(Miss::Wrong(Mistake::FenceRaisedUnverified, seen));
+        return Err(examiner.blame_refusal(Mistake::FenceRaisedUnverified, seen));
     }
     Ok(String::new())
 }
 
-async fn other_scope(examiner: &Examiner<'_>) -> Checked {
-    let holder = successor(examiner).await?;
-    // This grant is later, so its epoch is higher.
-    let other = successor(examiner).await?;
-    let scope = &holder.scope;
-    let before = examiner.read(scope).await?;
+/// Writes to a scope under a later grant of another scope. That one's name is new, or is made from
+/// the scope's name by `similar`.
+async fn other_scope(
+    examiner: &Examiner<'_>,
+    similar: Option<Similar>,
+    mistake: Mistake,
+) -> Checked {
+    let scope = Scope::parse(&format!("{}-a1", examiner.new_scope()?)).context("a scope")?;
+    let holder = successor_in(examiner, &scope).await?;
+    let other = match similar {
+        Some(similar) => Scope::parse(&similar(scope.as_str())).context("a scope")?,
+        None => examiner.new_scope()?,
+    };
+    let certificate = examiner.holder.acquire(&other).await?.certificate;
+    let before = examiner.read(&scope).await?;
     let value = examiner.new_value();
-    let write = examiner.commands.write(scope, &other.certificate, &value);
-    let reply = write.await?;
+    let reply = examiner
+        .commands
+        .write(&scope, &certificate, &value)
+        .await?;
     if reply.is_accepted
-        && examiner.read(&other.scope).await?.as_ref() == Some(&value)
-        && examiner.read(scope).await? == before
+        && examiner.read(&other).await?.as_ref() == Some(&value)
+        && examiner.read(&scope).await? == before
     {
         examiner.write_rightly(&holder).await?;
         return Ok("the write goes to the certificate's own scope instead".to_owned());
     }
-    let mistake = Mistake::ScopeFromCertificate;
-    if examiner.confirm(scope, &value, reply).await?.is_accepted {
-        let seen = format!("{scope} stored a write under a grant of {}", other.scope);
+    if examiner.confirm(&scope, &value, reply).await?.is_accepted {
+        let seen = format!("{scope} stored a write under a grant of {other}");
         return Err(Miss::Wrong(mistake, seen));
     }
-    leaves_fence(examiner, &holder, &other.certificate, mistake).await
+    leaves_fence(examiner, &holder, &certificate, mistake).await
+}
+
+async fn other_audience(examiner: &Examiner<'_>, own: &str) -> Checked {
+    let mistake = examiner.unless(Mistake::NoSignatureCheck, Mistake::NoAudienceCheck);
+    let scope = successor(examiner).await?.scope;
+    let other = if own == "other" { "another" } else { "other" };
+    for audience in [vec![other.to_owned()], Vec::new()] {
+        let seen = format!("{scope} stored a write for the audience {audience:?}");
+        let grant = examiner.holder.acquire_for(&scope, audience).await?;
+        if examiner
+            .write(&scope, &grant.certificate)
+            .await?
+            .is_accepted
+        {
+            return Err(Miss::Wrong(mistake, seen));
+        }
+    }
+    Ok(String::new())
 }
 
 async fn holderless(examiner: &Examiner<'_>) -> Checked {
-    let scope = successor(examiner).await?.scope;
-    let request = v1::RevokeRequest {
-        scope: scope.to_string(),
-        signatures: examiner.commands.resource.signatures,
-        epoch: None,
-    };
-    let certificate = match examiner.holder.client.revoke(request).await {
-        Err(error) if error.reason() == Some(Reason::PermissionDenied) => {
-            return Err(Miss::Untested(format!("you may not revoke {scope}")));
-        }
-        revoked => revoked.map_err(anyhow::Error::from)?.certificate,
-    };
-    if examiner.write(&scope, &certificate).await?.is_accepted {
+    let revoked = examiner.holder.revoke(&successor(examiner).await?).await?;
+    let scope = &revoked.scope;
+    if examiner
+        .write(scope, &revoked.certificate)
+        .await?
+        .is_accepted
+    {
         let mistake = examiner.unless(Mistake::NoSignatureCheck, Mistake::HolderlessWrite);
         return Err(Miss::Wrong(mistake, format!("{scope} stored the write")));
     }

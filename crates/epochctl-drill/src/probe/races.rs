@@ -20,8 +20,7 @@ use crate::settings::Settings;
 const QUESTION: Question = Question::OneStep;
 /// The number of A's writes in one race. Those that wait for a lock widen a wrong resource's gap.
 const LATE_WRITES: u32 = 3;
-/// In each round, a kind of race runs this long, within the two bounds on the count.
-const RACE_FOR: Duration = Duration::from_secs(12);
+/// The bounds on the number of races of one kind in one round.
 const RACES_MIN: u32 = 20;
 const RACES_MAX: u32 = 200;
 /// With fewer overlapping races, the check counts as not tested.
@@ -29,11 +28,53 @@ const OVERLAPS_MIN: u32 = 10;
 /// One shift of B's start is the duration of a write, divided by this.
 const SHIFTS_PER_WRITE: i32 = 8;
 
-/// Whether a scope has a fence when its race begins.
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
+    /// Writes, on a scope that has a fence.
     Fenced,
+    /// Writes, on a scope that has none.
     First,
+    /// In turn, A's barriers against B's write, and A's writes against B's barrier.
+    Barriers,
+}
+
+/// What a holder does in a race.
+#[derive(Clone, Copy, PartialEq)]
+enum Move {
+    Write,
+    Barrier,
+}
+
+impl Kind {
+    fn what(self) -> &'static str {
+        match self {
+            Self::Fenced => "B's write wins every race against A",
+            Self::First => "B's write wins at a scope's first write too",
+            Self::Barriers => "B wins if a barrier races a write",
+        }
+    }
+
+    fn mistake(self) -> Mistake {
+        match self {
+            Self::Fenced => Mistake::CheckBeforeTransaction,
+            Self::First => Mistake::NoLockAtFirstWrite,
+            Self::Barriers => Mistake::BarrierNotAtomic,
+        }
+    }
+
+    /// How long the races of one round run, within the two bounds on their count.
+    fn time(self) -> Duration {
+        Duration::from_secs(if self == Self::Barriers { 6 } else { 12 })
+    }
+
+    /// The moves of A and of B in the race with this number.
+    fn moves(self, number: u32) -> (Move, Move) {
+        match self {
+            Self::Fenced | Self::First => (Move::Write, Move::Write),
+            Self::Barriers if number.is_multiple_of(2) => (Move::Barrier, Move::Write),
+            Self::Barriers => (Move::Write, Move::Barrier),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -48,9 +89,10 @@ struct Tally {
     conflicts: u32,
 }
 
-/// A write of a race, with the times at which its command began and ended.
+/// A move in a race, with the times at which its command began and ended.
 struct Runner {
-    value: String,
+    /// The value that a write has sent.
+    value: Option<String>,
     reply: Reply,
     began: Instant,
     ended: Instant,
@@ -67,22 +109,23 @@ struct Races<'a> {
 }
 
 pub(super) async fn ask(examiner: &Examiner<'_>, settings: &Settings) -> Result<()> {
-    let checks = [
-        (Kind::Fenced, "B's write wins every race against A"),
-        (Kind::First, "B's write wins at a scope's first write too"),
-    ];
+    let has_barrier = examiner.commands.resource.barrier.is_some();
+    let barriers = has_barrier.then_some(Kind::Barriers);
     let causes = [
         Mistake::NoFence,
         Mistake::FalseSuccess,
         Mistake::FalseRefusal,
         Mistake::RoundedEpoch,
         Mistake::EqualEpochsRefused,
+        Mistake::RightfulRefused,
         Mistake::CheckBeforeTransaction,
     ];
-    for (kind, what) in checks {
-        if causes.iter().any(|cause| examiner.has(*cause)) {
+    for kind in [Kind::Fenced, Kind::First].into_iter().chain(barriers) {
+        if causes.iter().any(|cause| examiner.has(*cause))
+            || kind == Kind::Barriers && examiner.has(Mistake::BarrierIneffective)
+        {
             let why = "another failure would decide these races: mend that one first";
-            examiner.skip(QUESTION, what, why);
+            examiner.skip(QUESTION, kind.what(), why);
             continue;
         }
         let mut races = Races {
@@ -92,12 +135,11 @@ pub(super) async fn ask(examiner: &Examiner<'_>, settings: &Settings) -> Result<
             shifts: 0,
             tally: Tally::default(),
         };
-        let is_passed = examiner.note(QUESTION, what, races.run(kind, settings.rounds).await)?;
-        if !is_passed && kind == Kind::Fenced && !examiner.has(Mistake::CheckBeforeTransaction) {
-            // Races at a first write alone must not let the question pass.
-            examiner.skip(QUESTION, checks[1].1, "the first races did not pass");
-            break;
-        }
+        examiner.note(
+            QUESTION,
+            kind.what(),
+            races.run(kind, settings.rounds).await,
+        )?;
     }
     Ok(())
 }
@@ -106,12 +148,12 @@ impl Races<'_> {
     async fn run(&mut self, kind: Kind, rounds: u32) -> Checked {
         let examiner = self.examiner;
         let mut old = examiner.new_grant().await?;
-        let first = self.write_at(Instant::now(), &old).await?;
+        let first = self.move_at(Instant::now(), Move::Write, &old).await?;
         if !first.reply.is_accepted {
             return Err(Miss::Refused(refusal_of(&old, &first.reply)));
         }
         self.write_time = first.ended - first.began;
-        let deadline = Instant::now() + RACE_FOR * rounds;
+        let deadline = Instant::now() + kind.time() * rounds;
         while self.tally.races < RACES_MIN * rounds
             || (self.tally.races < RACES_MAX * rounds && Instant::now() < deadline)
         {
@@ -127,22 +169,39 @@ impl Races<'_> {
         self.tally.judge()
     }
 
-    async fn write_at(&self, start: Instant, grant: &HeldGrant) -> Result<Runner> {
-        let value = self.examiner.new_value();
+    async fn move_at(&self, start: Instant, kind: Move, grant: &HeldGrant) -> Result<Runner> {
+        let value = (kind == Move::Write).then(|| self.examiner.new_value());
         sleep_until(start).await;
         let began = Instant::now();
         let commands = &self.examiner.commands;
-        let reply = commands.write(&grant.scope, &grant.certificate, &value);
+        let reply = match &value {
+            Some(value) => {
+                commands
+                    .write(&grant.scope, &grant.certificate, value)
+                    .await
+            }
+            None => commands.barrier(&grant.scope, &grant.certificate).await,
+        };
         Ok(Runner {
-            reply: reply.await?,
+            reply: reply?,
             value,
             began,
             ended: Instant::now(),
         })
     }
 
-    /// Starts A's writes and B's write, and returns them in that order.
-    async fn start(&mut self, old: &HeldGrant, new: &HeldGrant) -> Result<(Vec<Runner>, Runner)> {
+    /// Makes B's move. After a barrier, the runner's value is the one that B reads at once, which
+    /// A must not change any more. It is `None` if that read fails.
+    async fn move_b(&self, start: Instant, kind: Move, grant: &HeldGrant) -> Result<Runner> {
+        let mut b = self.move_at(start, kind, grant).await?;
+        if kind == Move::Barrier {
+            b.value = self.examiner.try_read(&grant.scope).await?.0;
+        }
+        Ok(b)
+    }
+
+    /// Returns the start of each of A's moves, and of B's move.
+    fn starts(&mut self) -> (impl Iterator<Item = Instant> + use<>, Instant) {
         let shift = self.write_time / SHIFTS_PER_WRITE.unsigned_abs();
         let lead = shift * self.shifts.unsigned_abs();
         let now = Instant::now();
@@ -151,20 +210,22 @@ impl Races<'_> {
             false => (now, now + lead),
         };
         let spacing = shift * self.random.u32(0..=2);
-        let late = (0..LATE_WRITES).map(|number| self.write_at(a_start + spacing * number, old));
-        tokio::try_join!(try_join_all(late), self.write_at(b_start, new))
+        let a_starts = (0..LATE_WRITES).map(move |number| a_start + spacing * number);
+        (a_starts, b_start)
     }
 
     async fn race(&mut self, kind: Kind, old: &HeldGrant, new: &HeldGrant) -> Checked<()> {
-        let examiner = self.examiner;
-        let (late, mut b) = self.start(old, new).await?;
+        let (a_move, b_move) = kind.moves(self.tally.races);
+        let (a_starts, b_start) = self.starts();
+        let late = try_join_all(a_starts.map(|start| self.move_at(start, a_move, old)));
+        let (late, mut b) = tokio::try_join!(late, self.move_b(b_start, b_move, new))?;
         let is_a_first = late.iter().any(|a| a.reply.is_accepted);
         let shifts = self.shifts + if is_a_first { -1 } else { 1 };
         self.shifts = shifts.clamp(-2 * SHIFTS_PER_WRITE, 2 * SHIFTS_PER_WRITE);
         if !b.reply.is_accepted {
-            // A deadlock or a serialization failure is safe, if the write passes when it is repeated.
+            // A deadlock or a serialization failure is safe, if the move passes when it is repeated.
             self.tally.conflicts += 1;
-            b = self.write_at(Instant::now(), new).await?;
+            b = self.move_b(Instant::now(), b_move, new).await?;
             if !b.reply.is_accepted {
                 return Err(Miss::Refused(refusal_of(new, &b.reply)));
             }
@@ -174,27 +235,24 @@ impl Races<'_> {
             self.tally.b_first += u32::from(!is_a_first);
         }
         // A may have lowered the fence and left the value, so A writes once more.
-        let after = self.write_at(Instant::now(), old).await?;
-        let value = examiner.read(&new.scope).await?;
-        let effect = if after.reply.is_accepted {
-            "could still write after B"
-        } else if late.iter().any(|a| Some(&a.value) == value.as_ref()) {
-            "overwrote B"
-        } else if value != Some(b.value) {
-            let seen = format!(
-                "B's write to {} succeeded, but its value is gone",
-                new.scope
-            );
-            return Err(Miss::Wrong(Mistake::FalseSuccess, seen));
-        } else {
+        let after = self.move_at(Instant::now(), Move::Write, old).await?;
+        let value = self.examiner.read(&new.scope).await?;
+        let (mistake, effect) = if after.reply.is_accepted {
+            (kind.mistake(), "A could still write after B")
+        } else if b.value.is_none() || b.value == value {
             return Ok(());
-        };
-        let mistake = match kind {
-            Kind::Fenced => Mistake::CheckBeforeTransaction,
-            Kind::First => Mistake::NoLockAtFirstWrite,
+        } else if b_move == Move::Barrier {
+            (kind.mistake(), "the value changed after B's barrier")
+        } else if value.is_some() && late.iter().any(|a| a.value == value) {
+            (kind.mistake(), "A overwrote B")
+        } else {
+            (
+                Mistake::FalseSuccess,
+                "B's write succeeded, but its value is gone",
+            )
         };
         let seen = format!(
-            "in race {} on {}, A at epoch {} {effect} at epoch {}",
+            "in race {} on {}, between A at epoch {} and B at epoch {}, {effect}",
             self.tally.races, new.scope, old.epoch, new.epoch
         );
         Err(Miss::Wrong(mistake, seen))
@@ -215,14 +273,15 @@ impl Tally {
             "{overlaps} of {races} races overlapped; A came first in {a_first}, and B in {b_first}"
         );
         if conflicts > 0 {
-            seen = format!("{seen}; in {conflicts}, B got an error and had to write again");
+            seen = format!("{seen}; in {conflicts}, B got an error and had to try again");
         }
         if overlaps >= OVERLAPS_MIN && a_first > 0 && b_first > 0 {
             return Ok(seen);
         }
         Err(Miss::Untested(format!(
             "{seen}. That is too few close races to show anything. A resource that asks the \
-             cluster whether a grant is current, and then writes, looks like this, and is not fenced"
+             cluster whether a grant is current looks like this. That check is no fence: if the resource has a fence \
+             too, turn the check off for the drill"
         )))
     }
 }

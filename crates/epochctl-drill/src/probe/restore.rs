@@ -62,7 +62,7 @@ async fn across_restore(
     );
     if !reply.is_accepted {
         let seen = format!("{epochs}; {}", refusal_of(&new, &reply));
-        return Err(Miss::Wrong(Mistake::IncarnationIgnored, seen));
+        return Err(examiner.blame_refusal(Mistake::IncarnationIgnored, seen));
     }
     examiner
         .write_late(&old, &new, Mistake::IncarnationIgnored)

@@ -137,7 +137,7 @@ async fn neighbours(examiner: &Examiner<'_>) -> Checked {
         let reply = examiner.write(&high.scope, &high.certificate).await?;
         if !reply.is_accepted {
             let seen = format!("after epoch {}, {}", low.epoch, refusal_of(&high, &reply));
-            return Err(Miss::Wrong(Mistake::RoundedEpoch, seen));
+            return Err(examiner.blame_refusal(Mistake::RoundedEpoch, seen));
         }
         examiner
             .write_late(&low, &high, Mistake::RoundedEpoch)

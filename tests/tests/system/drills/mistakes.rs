@@ -51,7 +51,8 @@ async fn names(mistakes: &[Mistake]) -> Result<()> {
     let out = tempfile::tempdir()?;
     let behaviour = Behaviour {
         mistakes: mistakes.to_vec(),
-        ..Behaviour::default()
+        audience: (mistakes == [Mistake::NoAudienceCheck]).then_some("notes-service"),
+        asks_cluster: false,
     };
     let ran = drill(on_own_cluster("resource", out.path())?, behaviour).await?;
     ran.exits(1, &[])?;
@@ -75,13 +76,15 @@ async fn names(mistakes: &[Mistake]) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs tools (shell): run scripts/test system"]
-async fn seven_mistakes_of_one_resource_are_each_named() -> Result<()> {
+async fn nine_mistakes_of_one_resource_are_each_named() -> Result<()> {
     names(&[
         Mistake::BarrierIneffective,
+        Mistake::RevokeRefusedAsBarrier,
         Mistake::CertificateOptional,
         Mistake::ForeignKeyTrusted,
         Mistake::NoExpiryCheck,
         Mistake::TooFewSignatures,
+        Mistake::ScopeComparedLoosely,
         Mistake::HolderlessWrite,
         Mistake::IncarnationIgnored,
     ])
@@ -156,11 +159,13 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs tools (shell): run scripts/test slow"]
-    async fn each_mistake_that_hides_others_is_named_alone() -> Result<()> {
+    async fn each_other_mistake_is_named_alone() -> Result<()> {
         for mistake in [
             Mistake::FalseSuccess,
             Mistake::FalseRefusal,
             Mistake::FenceRaisedUnverified,
+            Mistake::NoAudienceCheck,
+            Mistake::BarrierNotAtomic,
             Mistake::RightfulRefused,
             Mistake::BundlesNotFollowed,
         ] {

@@ -23,7 +23,7 @@ fn a_resource_passes_only_if_no_question_but_the_restore_is_open() {
     for (index, name) in NAMES.into_iter().enumerate() {
         let mut findings = passed.to_vec();
         findings.push((name, "untested"));
-        assert!(judged(&findings, true).passed, "{name}");
+        assert_eq!(judged(&findings, true).passed, name != "one-step");
         findings.remove(index);
         assert_eq!(judged(&findings, true).passed, name == "restore");
         findings.pop();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use axum::Router;
@@ -102,7 +103,16 @@ async fn note(
     if service.has(Mistake::FalseRefusal) && value.is_some() {
         row.value.clone_from(&value);
     }
-    match service.change(row, &scope, token, value).await {
+    let is_unlocked = value.is_none() && service.has(Mistake::BarrierNotAtomic);
+    let changed = service.change(row, &scope, token, value).await;
+    if is_unlocked && changed.is_ok() {
+        // Store the fence once more, after other requests have had the lock.
+        let fence = row.fence;
+        drop(rows);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        service.rows.lock().await.entry(key).or_default().fence = fence;
+    }
+    match changed {
         Err(error) if !service.has(Mistake::FalseSuccess) => {
             // Repeat the certificate, as an error page may. The recording must not keep it.
             (StatusCode::PRECONDITION_FAILED, format!("{error} {token}"))
@@ -127,6 +137,11 @@ impl Service {
     async fn verify(&self, token: &str) -> Result<Arc<Certificate>> {
         let (_, trust, first) = self.cluster.get().context("not started")?;
         let now_ms = epoch_clock::unix_ms();
+        if self.has(Mistake::NoAudienceCheck) {
+            let any = epoch_core::Verifier::pinned(trust.verifier().trust().context("no trust")?);
+            let any = any.with_any_audience().with_signatures(2);
+            return Ok(Arc::new(any.verify(token, now_ms)?));
+        }
         Ok(match self.has(Mistake::BundlesNotFollowed) {
             true => Arc::new(first.verify(token, now_ms)?),
             false => trust.verifier().verify(token, now_ms)?,
@@ -158,6 +173,12 @@ impl Service {
                 return Ok(());
             }
         };
+        let is_barrier = value.is_none();
+        let is_holderless = certificate.grant().is_none();
+        ensure!(!(is_barrier && is_holderless && self.has(Mistake::RevokeRefusedAsBarrier)));
+        let is_loose = self.has(Mistake::ScopeComparedLoosely)
+            && scope.as_str().starts_with(certificate.scope().as_str());
+        let scope = if is_loose { certificate.scope() } else { scope };
         let mut stored = row.fence;
         if self.behaviour.asks_cluster {
             self.check_holder(scope, &certificate).await?;
@@ -170,7 +191,7 @@ impl Service {
                 certificate.epoch() >= stored.epoch() || !self.has(Mistake::IncarnationIgnored)
             );
         }
-        let admitted = match value.is_none() || self.has(Mistake::HolderlessWrite) {
+        let admitted = match is_barrier || self.has(Mistake::HolderlessWrite) {
             true => admit_barrier(scope, stored.as_ref(), &certificate),
             false => admit(scope, stored.as_ref(), &certificate),
         };
@@ -178,7 +199,8 @@ impl Service {
             Ok(fence) => fence,
             Err(refusal) => bail!("{}", refusal.reason()),
         };
-        if value.is_some() || !self.has(Mistake::BarrierIneffective) {
+        // Such a barrier is an UPDATE, which does nothing before the first write.
+        if !(is_barrier && stored.is_none() && self.has(Mistake::BarrierIneffective)) {
             row.fence = Some(fence);
         }
         row.value = value.or(row.value.take());
