@@ -109,7 +109,9 @@ export class Gateway implements BarrierTarget {
     }
     if (response.status >= 500) return unreachable(this.#origin, `HTTP ${response.status}`);
     if (response.status === 200 && receipt.scope === lease.scope) return undefined;
-    const nextStep = 'give the URL of epoch-gateway, not that of its upstream';
+    const nextStep =
+      'give the URL of epoch-gateway, not that of its upstream. ' +
+      'A resource of your own must answer with 200 and the JSON {"scope": SCOPE}';
     throw new UsageError(`${url.href} answered ${response.status} without a receipt; ${nextStep}`);
   }
 }

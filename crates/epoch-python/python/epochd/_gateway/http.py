@@ -113,7 +113,8 @@ class Gateway:
         if answer.status != 200 or json_object(body).get("scope") != lease.arguments.scope:
             raise UsageError(
                 f"{url} answered {answer.status} without a receipt; give the URL of "
-                "epoch-gateway, not that of its upstream"
+                "epoch-gateway, not that of its upstream. A resource of your own must answer with "
+                '200 and the JSON {"scope": SCOPE}'
             )
         return None
 
