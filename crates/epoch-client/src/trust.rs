@@ -16,6 +16,7 @@ use epoch_core::{
     BundleRank, CachedVerifier, Certificate, Pin, Pins, StatementError, Trust, TrustError,
     VerifyError,
 };
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -58,6 +59,8 @@ struct SharedFollower {
     settings: TrustSettings,
     verifier: Arc<CachedVerifier>,
     refetch: RefetchLimiter,
+    /// Provides the timer for a caller of `verify` that is outside any tokio runtime.
+    runtime: Handle,
     /// See [`TrustFollower::is_cut_off`].
     is_cut_off: AtomicBool,
 }
@@ -112,9 +115,11 @@ impl TrustFollower {
         };
         // A secret, mostly random key for the cache's hash.
         let hash_key = Uuid::new_v4().into_bytes();
+        let clock = client.transport().options.clock.clone();
         let shared = Arc::new(SharedFollower {
             verifier: Arc::new(CachedVerifier::new(settings.verifier(trust), &hash_key)),
-            refetch: RefetchLimiter::new(settings.refetch_after),
+            refetch: RefetchLimiter::new(settings.refetch_after, clock),
+            runtime: Handle::current(),
             is_cut_off: AtomicBool::new(is_cut_off),
             client,
             settings,
@@ -136,18 +141,32 @@ impl TrustFollower {
     /// Verifies `token` at `now_ms` (milliseconds since 1970). If its key is unknown or the bundle
     /// has expired, this first fetches the chain, at most once in [`TrustSettings::refetch_after`].
     ///
+    /// If the process was frozen and missed a fetch, a key may have been retired meanwhile. Calls
+    /// then wait until one fetch has ended, whether or not it succeeds, and for at most 10 s.
+    ///
     /// # Errors
     /// The same errors as [`Verifier::verify`](epoch_core::Verifier::verify).
     pub async fn verify(&self, token: &str, now_ms: u64) -> Result<Arc<Certificate>, VerifyError> {
+        if let Some((number, limit)) = self.shared.refetch.catch_up() {
+            let caught_up = {
+                let _in_runtime = self.shared.runtime.enter();
+                timeout(limit, self.fetch_ended(number))
+            };
+            caught_up.await.ok();
+        }
         match self.verifier().verify(token, now_ms) {
             Err(error) if error.needs_newer_keys() => {}
             verified => return verified,
         }
-        let number = self.shared.refetch.request();
+        self.fetch_ended(self.shared.refetch.request()).await;
+        self.verifier().verify(token, now_ms)
+    }
+
+    /// Waits until the fetch with this number has ended.
+    async fn fetch_ended(&self, number: u64) {
         let mut fetched = self.fetched.clone();
         // Ignore errors: if the task has ended, no newer keys will come.
         drop(fetched.wait_for(|last| *last >= number).await);
-        self.verifier().verify(token, now_ms)
     }
 
     /// Continues under other pins of the same cluster. If the pin in use is not among them,
@@ -157,9 +176,8 @@ impl TrustFollower {
     /// The pins are another cluster's.
     pub async fn repin(&self, pins: Pins) -> Result<(), TrustError> {
         // Fetch first. If that leads on to one of the new pins, the change drops no bundle.
-        let number = self.shared.refetch.request_now();
-        let mut fetched = self.fetched.clone();
-        drop(timeout(LAST_FETCH_WITHIN, fetched.wait_for(|last| *last >= number)).await);
+        let fetched = self.fetch_ended(self.shared.refetch.request_now());
+        timeout(LAST_FETCH_WITHIN, fetched).await.ok();
         self.verifier().repin(pins)?;
         self.shared.refetch.request_now();
         Ok(())
@@ -192,9 +210,11 @@ impl SharedFollower {
                 tracing::warn!("no node has valid trust bundles; keeping the last one");
             }
             had_succeeded = succeeded;
+            let interval = self.interval();
+            self.refetch.expect_step_within(interval);
             fetched.send_replace(number);
             tokio::select! {
-                () = sleep(self.interval()) => {}
+                () = sleep(interval) => {}
                 () = self.refetch.requested() => {}
             }
         }
@@ -217,12 +237,19 @@ impl SharedFollower {
     /// An on-demand fetch continues until a node has a newer chain. Returns whether any node's
     /// chain was valid.
     async fn fetch(&self, number: u64, on_demand: bool) -> bool {
+        let options = &self.client.transport().options;
+        self.refetch.expect_step_within(options.deadline);
+        if let Err(error) = self.client.look_up_endpoints().await {
+            tracing::debug!(%error, "no trust bundles from any node");
+            return false;
+        }
         let mut nodes = self.client.transport().pool().known();
         let first = usize::try_from(number).unwrap_or(0) % nodes.len().max(1);
         nodes.rotate_left(first);
         let (mut succeeded, mut is_cut_off) = (false, false);
         let before = self.rank();
         for node in nodes {
+            self.refetch.expect_step_within(options.attempt_timeout);
             let endpoint = &node.endpoint;
             match self.fetch_from(&node).await {
                 Ok(newer) => {

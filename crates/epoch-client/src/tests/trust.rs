@@ -183,6 +183,56 @@ async fn a_flood_of_unknown_keys_causes_one_fetch_for_each_cool_down() {
     }
 }
 
+/// Starts a follower of `nodes`, which serve `bundle`, on a machine that the test can suspend.
+async fn suspendable(
+    nodes: &[&FakeNode],
+    bundle: &SignedBundle,
+) -> (SuspendableClock, TrustFollower) {
+    for node in nodes {
+        serve(node, &[bundle]);
+    }
+    let clock = SuspendableClock::default();
+    let client = client_with(nodes, clock.options());
+    let started = TrustFollower::start(client, root(1).pin(), TrustSettings::default()).await;
+    (clock, started.unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_was_retired_during_a_freeze_is_refused_at_once() {
+    for is_fetching in [false, true] {
+        let node = FakeNode::start();
+        let [old, new] = rotated();
+        let (clock, follower) = suspendable(&[&node], &old).await;
+        let token = certificate(1, 1, 0);
+        assert_eq!(rejection(&follower, &token).await, None);
+        if is_fetching {
+            node.reply::<BundleRequest>(&[Silence, Serve]);
+            node.received::<BundleRequest>(2).await;
+        }
+        clock.suspend(MAX_AGE);
+        serve(&node, &[&old, &new]);
+        let rejected = rejection(&follower, &token).await;
+        assert!(matches!(rejected, Some(VerifyError::UnknownKey { .. })));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn while_the_cluster_is_silent_a_freeze_costs_one_bounded_wait() {
+    let nodes: [FakeNode; 7] = nodes();
+    let (clock, follower) = suspendable(&nodes.each_ref(), &first(1)).await;
+    for node in &nodes {
+        node.reply::<BundleRequest>(&[Silence]);
+    }
+    clock.suspend(MAX_AGE);
+    let token = certificate(1, 1, 0);
+    for call in 0..60 {
+        let began = Instant::now();
+        assert_eq!(rejection(&follower, &token).await, None);
+        assert_eq!(began.elapsed().as_secs(), if call == 0 { 10 } else { 0 });
+        sleep(SECOND).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_rolled_back_node_is_skipped_for_the_next() {
     let [good, stale, other] = nodes();

@@ -60,7 +60,6 @@ impl BundleChain {
         node: &RemoteNode,
         after: u64,
     ) -> Result<Self, ChainError> {
-        client.look_up_endpoints().await?;
         let limit = client.transport().options.attempt_timeout;
         let page = |request| async move {
             let mut request = Request::new(request);

@@ -111,8 +111,9 @@ class Verifier:
         Build `scope` from what the request changes. If it came from the token, any valid
         certificate would pass.
 
-        The first call waits for the cluster, and so does a call with an unknown key, at most once
-        in 30 s. In an event loop, that wait ends after a second, so prefer `averify` there.
+        The first call waits for the cluster. So does the first one after the process was frozen,
+        and a call with an unknown key, at most once in 30 s. In an event loop, that wait ends after
+        a second, so prefer `averify` there.
         """
         check = _Check(self._native(), token, scope)
         with self._warning_once():
