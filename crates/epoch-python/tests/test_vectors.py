@@ -109,7 +109,7 @@ def test_certificates_are_accepted_or_refused_in_rusts_words(offline: Offline) -
     for vector in vectors["invalid"]:
         with pytest.raises(epochd.CertificateInvalid) as refused:
             verifier.verify(vector["token"], fence["scope"])
-        assert vector["error"] in refused.value.problem["detail"]
+        assert vector["error"] in refused.value.http.problem["detail"]
 
 
 def test_bundles_statements_and_quorum_certificates_are_judged_as_in_rust(offline: Offline) -> None:

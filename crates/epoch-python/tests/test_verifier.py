@@ -66,12 +66,19 @@ def test_whatever_a_request_can_carry_is_refused_and_never_crashes(
 ) -> None:
     token, verifier = former_grant(client, scope).certificate, epochd.Verifier()
     for bad in (None, "", " ", "x", token[:-2], b"\xff", "\ud800", "a" * 1_000_000):
-        assert refusal(verifier, bad, scope).status == 401
+        assert refusal(verifier, bad, scope).http.status == 401
     assert isinstance(refusal(verifier, token, scope.upper()), epochd.CertificateInvalid)
     for bad in ("", "a\nb", "a" * 10_000):
-        assert refusal(verifier, token, bad).status == 400
+        assert refusal(verifier, token, bad).http.status == 400
     lookalike = former_grant(client, f"{scope}?").certificate
-    assert refusal(verifier, lookalike, f"{scope}\ud800").status == 400
+    assert refusal(verifier, lookalike, f"{scope}\ud800").http.status == 400
+
+
+def test_a_program_can_set_its_own_members_on_a_refusal() -> None:
+    own = epochd.Refused("mine")
+    for name in ("status", "headers", "problem", "http"):
+        setattr(own, name, 409)
+        assert getattr(own, name) == 409
 
 
 def test_audience_and_signatures_are_demanded(client: epochd.Client, scope: str) -> None:
@@ -151,7 +158,8 @@ def test_without_a_bundle_the_caller_is_told_to_retry_unless_a_trust_file_has_on
 ) -> None:
     token, file = former_grant(client, scope).certificate, tmp_path / "trust.json"
     refused = refusal(epochd.Verifier(endpoints=closed), token, scope)
-    assert (refused.status, refused.retryable, refused.headers["retry-after"]) == (503, True, "1")
+    assert refused.retryable
+    assert (refused.http.status, refused.http.headers["retry-after"]) == (503, "1")
     epochd.Verifier(trust_file=file).verify(token, scope)
     epochd.Verifier(trust_file=file, endpoints=closed).verify(token, scope)
 
@@ -206,8 +214,8 @@ class Resource(BaseHTTPRequestHandler):
             certificate = self.verifier.verify(self.headers["Epoch-Certificate"], scope)
             self.fences[scope] = epochd.admit(certificate, self.fences.get(scope))
         except epochd.Refused as refused:
-            status, headers = refused.status, refused.headers
-            body = json.dumps(refused.problem).encode()
+            status, headers = refused.http.status, refused.http.headers
+            body = json.dumps(refused.http.problem).encode()
         self.send_response(status)
         for name, value in headers.items():
             self.send_header(name, value)
@@ -270,7 +278,7 @@ def test_a_new_root_key_cuts_off_a_verifier_that_lacks_its_pin(tmp_path: Path) -
         site.wait_for_service()
         with epochd.connect() as client:
             new = former_grant(client, "a").certificate
-        until(lambda: refusal(cut_off, new, "a").status == 503)
+        until(lambda: refusal(cut_off, new, "a").http.status == 503)
         assert "add the new pin" in str(refusal(cut_off, old, "a"))
 
         new_pin = epochctl("key", "pin", "--root", str(tmp_path / "new"))["pin"]

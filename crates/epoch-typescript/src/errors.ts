@@ -97,6 +97,14 @@ export interface Problem {
   intent_recorded?: boolean;
 }
 
+/** A refusal as an HTTP answer, from which a worker's `Gateway` rebuilds the error. */
+export interface HttpAnswer {
+  readonly status: number;
+  readonly headers: Record<string, string>;
+  /** The body, to be sent as JSON. */
+  readonly problem: Problem;
+}
+
 /** The HTTP status of each reason that a `Refused` can have. epoch-gateway sends the same. */
 const HTTP_STATUS = new Map([
   ['ATTEMPT_REPLACED', 412],
@@ -106,6 +114,7 @@ const HTTP_STATUS = new Map([
   ['EPOCH_SUPERSEDED', 412],
   ['INCARNATION_VOID', 412],
   ['INTENT_REUSED', 422],
+  ['INVALID_ARGUMENT', 400],
   ['NOT_FORWARDED', 503],
   ['REVISION_MISMATCH', 412],
 ]);
@@ -121,10 +130,12 @@ function headersOf({ reason }: Problem): Record<string, string> {
   return reason === 'CALL_IN_FLIGHT' || reason === 'NOT_FORWARDED' ? { ...headers, 'retry-after': '1' } : headers;
 }
 
-/**
- * A guard or a verifier refused the write. Nothing of the transaction is stored. A resource answers its caller with
- * `status`, `headers` and `problem`, from which a worker's `Gateway` rebuilds the error.
- */
+function answerOf(error: EpochError): HttpAnswer {
+  const problem = problemOf(error);
+  return { status: problem.status, headers: headersOf(problem), problem };
+}
+
+/** A guard or a verifier refused the write. Nothing of the transaction is stored. */
 export class Refused extends EpochError {
   protected static override readonly kinds = ['Refused', ...EpochError.kinds];
   declare readonly _Refused: never;
@@ -133,9 +144,8 @@ export class Refused extends EpochError {
   /** The intent id and the payload of the refused write. */
   intent: string | undefined;
   payload: string | Uint8Array | undefined;
-  readonly problem: Problem = problemOf(this);
-  readonly status: number = this.problem.status;
-  readonly headers: Record<string, string> = headersOf(this.problem);
+  /** What a resource answers. It is nested, because Express would send an uncaught error's `status` and `headers`. */
+  readonly http: HttpAnswer = answerOf(this);
 }
 
 /** A guard has seen a later holder. Save unwritten work elsewhere. This error is also a `GrantLost`. */

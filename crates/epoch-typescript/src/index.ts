@@ -59,7 +59,7 @@ export {
   Unavailable,
   UsageError,
 } from './errors.js';
-export type { Problem } from './errors.js';
+export type { HttpAnswer, Problem } from './errors.js';
 export { Grant } from './grant.js';
 export type { ConnectOptions, Fetch, GrantOptions, ResumeOptions } from './options.js';
 export { kyselyDialect } from './postgres/index.js';

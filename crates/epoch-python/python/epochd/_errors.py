@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from . import _native
@@ -94,11 +96,20 @@ class GrantLost(Error, RuntimeError):
         return "; ".join(parts)
 
 
+@dataclass(frozen=True)
+class HttpAnswer:
+    """A refusal as an HTTP answer, from which a worker's `Gateway` rebuilds the error."""
+
+    status: int
+    headers: dict[str, str]
+    #: The body, to be sent as JSON.
+    problem: dict[str, Any]
+
+
 class Refused(Error):
     """A guard refused the write, and the whole transaction was rolled back.
 
-    `Verifier` and `admit` raise this error too. A resource answers it with `status`, `headers` and
-    `problem`, which are those of `epoch-gateway`.
+    `Verifier` and `admit` raise this error too. A resource answers its caller with `http`.
     """
 
     #: Whether the refusal is in the guard's table of refusals.
@@ -107,30 +118,21 @@ class Refused(Error):
     intent: str | None = None
     payload: bytes | str | None = None
 
-    @property
-    def status(self) -> int:
-        """The HTTP status of the answer."""
-        return _native.http_status(self.reason or "") or 500
-
-    @property
-    def headers(self) -> dict[str, str]:
-        """The answer's headers. A worker's client recognises a refusal by `epoch-reason`."""
-        headers = {"content-type": "application/problem+json", "epoch-reason": self._sent_reason}
-        return {**headers, "retry-after": "1"} if self.retryable else headers
-
-    @property
-    def problem(self) -> dict[str, Any]:
-        """The answer's body, to be sent as JSON."""
+    # Not a `property`, so that a subclass can assign its own `http`.
+    @cached_property
+    def http(self) -> HttpAnswer:
+        """The answer that `epoch-gateway` sends for this refusal."""
+        reason = self.reason or "INTERNAL"
+        status = _native.http_status(reason) or 500
+        headers = {"content-type": "application/problem+json", "epoch-reason": reason}
+        if self.retryable:
+            headers["retry-after"] = "1"
         # The worker's client adds its own advice to the original message.
-        detail = self.detail.get("message") or str(self).removeprefix(f"{self.reason}: ")
-        problem = {"status": self.status, "reason": self._sent_reason, "detail": detail}
-        if self.reason == "EPOCH_SUPERSEDED":
+        detail = self.detail.get("message") or str(self).removeprefix(f"{reason}: ")
+        problem = {"status": status, "reason": reason, "detail": detail}
+        if reason == "EPOCH_SUPERSEDED":
             problem["intent_recorded"] = bool(self.detail.get("intent_recorded"))
-        return problem
-
-    @property
-    def _sent_reason(self) -> str:
-        return self.reason or "INTERNAL"
+        return HttpAnswer(status, headers, problem)
 
 
 class Superseded(Refused, GrantLost):

@@ -14,7 +14,7 @@ for line in sys.stdin.buffer:
     try:
         certificate = verifiers[request["signatures"]].verify(request["token"], request["scope"])
     except epochd.Refused as refused:
-        print(refused.status, refused.reason, flush=True)
+        print(refused.http.status, refused.reason, flush=True)
     else:
         print(
             "accepted", certificate.incarnation, certificate.epoch, certificate.holder, flush=True

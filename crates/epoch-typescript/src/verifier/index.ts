@@ -11,11 +11,11 @@
 
 import process from 'node:process';
 import { wallMs } from '../clock.js';
-import { CannotVerify, IncarnationVoid, type Refused, UsageError } from '../errors.js';
+import { CannotVerify, IncarnationVoid, Refused, UsageError } from '../errors.js';
 import type { ConnectOptions } from '../options.js';
 import { routeOf } from '../settings.js';
 import { testHooks } from '../test-hooks.js';
-import { checkName, checkOptions, kindOf, SIGNATURES_MAX, text, texts, whole } from '../values.js';
+import { checkName, checkOptions, checkScope, kindOf, SIGNATURES_MAX, text, texts, whole } from '../values.js';
 import { AUDIENCE_BYTES_MAX } from './claims.js';
 import { trimmed } from './encoding.js';
 import { type Certificate, certificateFor, refusal, uncertified } from './fence.js';
@@ -69,14 +69,12 @@ export class Verifier {
    * Checks that `token` is a valid certificate for `scope`. Build `scope` from what the request changes. If you copy
    * it from the certificate, any valid certificate passes. Then call `admit`, which checks that the holder is not late.
    *
-   * Throws `Refused` if the token is missing or invalid, and `CannotVerify`, which is a retryable `Refused`, while
-   * the verifier has no valid trust bundle.
+   * Throws `Refused` if the token is missing, or it or the scope is invalid. Throws `CannotVerify`, which is a
+   * retryable `Refused`, while the verifier has no valid trust bundle.
    */
   async verify(token: string | readonly string[] | null | undefined, scope: string): Promise<Certificate> {
-    if (typeof scope !== 'string') {
-      throw new UsageError(`verify() needs the resource's own scope, such as "reports/7", not ${kindOf(scope)}`);
-    }
     const follower = this.#currentFollower();
+    checkOwnScope(scope);
     const presented = tokenText(token);
     const check = () => outcomeOf(() => verifyToken(presented, follower.trust, this.#demands, wallMs()));
     await follower.schedule.caughtUp();
@@ -131,6 +129,18 @@ function pinsOf(given: unknown): Pins {
   const pins = outcomeOf(() => parsePins(list));
   if (pins instanceof Invalid) throw new UsageError(`pin: ${pins.message}`);
   return pins;
+}
+
+/** A scope is usually built from a request, so a string that is no valid name is the sender's fault. */
+function checkOwnScope(scope: unknown): void {
+  if (typeof scope !== 'string') {
+    throw new UsageError(`verify() needs the resource's own scope, such as "reports/7", not ${kindOf(scope)}`);
+  }
+  try {
+    checkScope(scope);
+  } catch (error) {
+    throw error instanceof UsageError ? refusal(Refused, 'INVALID_ARGUMENT', error.message) : error;
+  }
 }
 
 /** The token comes from a request, so a wrong type is the sender's fault. Node's types allow a header to be a list. */

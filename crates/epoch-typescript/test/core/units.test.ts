@@ -114,3 +114,9 @@ test('Superseded is both a refusal and a loss', () => {
   const kinds = [Refused, GrantLost, Error, ScopeHeld, Own].map((kind) => new Superseded('') instanceof kind);
   assert.deepEqual(kinds, [true, true, true, false, false]);
 });
+
+test('a refusal has no member that a web framework would send if the error is not caught', () => {
+  const error = new Superseded('late', { reason: 'EPOCH_SUPERSEDED' });
+  for (const name of ['status', 'statusCode', 'headers']) assert.ok(!(name in error), name);
+  assert.deepEqual([error.http.status, error.http.headers['epoch-reason']], [412, 'EPOCH_SUPERSEDED']);
+});

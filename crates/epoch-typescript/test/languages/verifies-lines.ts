@@ -12,6 +12,6 @@ for await (const line of createInterface({ input: process.stdin })) {
     console.log(['accepted', incarnation, epoch, holder].join(' '));
   } catch (error) {
     if (!(error instanceof Refused)) throw error;
-    console.log([error.status, error.reason].join(' '));
+    console.log([error.http.status, error.reason].join(' '));
   }
 }

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { after, test, type TestContext } from 'node:test';
-import { admit, CertificateInvalid, connect, NotForwarded, Superseded, UsageError } from 'epochd';
+import { admit, CertificateInvalid, connect, NotForwarded, Refused, Superseded, UsageError } from 'epochd';
 import { Verifier, type VerifierOptions } from 'epochd';
 import { startCluster } from 'epochd/testing';
 import { Nodes } from '../support/cluster.js';
@@ -58,9 +58,13 @@ test("a request's faults are refusals, and the programmer's are usage errors", a
   const certificate = await verifier.verify(` ${g.certificate}\r\n`, 'faults');
   assert.deepEqual(certificate, { scope: 'faults', holder: g.holder, incarnation: g.incarnation, epoch: g.epoch });
   for (const token of [undefined, null, '', ' ', [], ['a', 'b'], 7, {}, 'a.b.c', 'x'.repeat(1e6)]) {
-    await assert.rejects(verifier.verify(token as string, 'faults'), { name: 'CertificateInvalid', status: 401 });
+    await assert.rejects(verifier.verify(token as string, 'faults'), CertificateInvalid);
   }
-  await assert.rejects(verifier.verify(g.certificate, 'faults\n'), CertificateInvalid);
+  const answers = (status: number) => (error: unknown) => error instanceof Refused && error.http.status === status;
+  await assert.rejects(verifier.verify(g.certificate, 'Faults'), answers(401));
+  for (const scope of ['', 'faults\n', 'faults\ud800', 'x'.repeat(600)]) {
+    for (const token of [g.certificate, undefined]) await assert.rejects(verifier.verify(token, scope), answers(400));
+  }
   await assert.rejects(verifier.verify(g.certificate, undefined as never), /UsageError: .* own scope/);
 
   const untyped = admit as (...values: unknown[]) => string;

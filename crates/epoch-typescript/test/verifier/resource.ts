@@ -21,7 +21,7 @@ export async function startResource(t: TestContext, options: VerifierOptions) {
     };
     write().catch((error: unknown) => {
       if (!(error instanceof Refused)) throw error;
-      response.writeHead(error.status, error.headers).end(JSON.stringify(error.problem));
+      response.writeHead(error.http.status, error.http.headers).end(JSON.stringify(error.http.problem));
     });
   });
   await once(server.listen(0, '127.0.0.1'), 'listening');

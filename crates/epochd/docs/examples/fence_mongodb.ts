@@ -60,7 +60,7 @@ app.get('/reports/:id', async (req, res) => {
 });
 
 app.use((error: unknown, _req: Request, res: Response, next: NextFunction) => {
-  if (error instanceof Refused) res.status(error.status).set(error.headers).json(error.problem);
+  if (error instanceof Refused) res.status(error.http.status).set(error.http.headers).json(error.http.problem);
   else next(error);
 });
 

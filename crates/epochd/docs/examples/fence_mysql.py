@@ -12,7 +12,7 @@ from typing import Annotated
 
 import epochd
 import pymysql
-from fastapi import Body, FastAPI, Header, HTTPException, Request
+from fastapi import Depends, FastAPI, Header, HTTPException, Request
 from fastapi.responses import JSONResponse, PlainTextResponse
 from pymysql.cursors import Cursor
 
@@ -69,10 +69,14 @@ def fenced(token: str, scope: str, barrier: bool = False) -> Iterator[Cursor]:
         db.execute("COMMIT")
 
 
+async def raw_body(request: Request) -> bytes:
+    return await request.body()
+
+
 @app.put("/reports/{id}", status_code=204)
 def write(
     id: str,
-    body: Annotated[bytes, Body(media_type="text/plain")] = b"",
+    body: Annotated[bytes, Depends(raw_body)],
     epoch_certificate: Annotated[str, Header()] = "",
 ) -> None:
     with fenced(epoch_certificate, f"reports/{id}") as db:
@@ -97,4 +101,4 @@ def read(id: str) -> PlainTextResponse:
 
 @app.exception_handler(epochd.Refused)
 def refuse(_: Request, refused: epochd.Refused) -> JSONResponse:
-    return JSONResponse(refused.problem, refused.status, refused.headers)
+    return JSONResponse(refused.http.problem, refused.http.status, refused.http.headers)

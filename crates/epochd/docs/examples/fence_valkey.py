@@ -8,7 +8,7 @@ import os
 from typing import Annotated
 
 import epochd
-from fastapi import Body, FastAPI, Header, HTTPException, Request
+from fastapi import Depends, FastAPI, Header, HTTPException, Request
 from fastapi.responses import JSONResponse, PlainTextResponse
 from redis import Redis
 
@@ -49,10 +49,14 @@ def fenced_set(token: str, scope: str, *fields: bytes, barrier: bool = False) ->
             return
 
 
+async def raw_body(request: Request) -> bytes:
+    return await request.body()
+
+
 @app.put("/reports/{id}", status_code=204)
 def write(
     id: str,
-    body: Annotated[bytes, Body(media_type="text/plain")] = b"",
+    body: Annotated[bytes, Depends(raw_body)],
     epoch_certificate: Annotated[str, Header()] = "",
 ) -> None:
     fenced_set(epoch_certificate, f"reports/{id}", b"body", body)
@@ -73,4 +77,4 @@ def read(id: str) -> PlainTextResponse:
 
 @app.exception_handler(epochd.Refused)
 def refuse(_: Request, refused: epochd.Refused) -> JSONResponse:
-    return JSONResponse(refused.problem, refused.status, refused.headers)
+    return JSONResponse(refused.http.problem, refused.http.status, refused.http.headers)

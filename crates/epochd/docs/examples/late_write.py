@@ -33,7 +33,7 @@ def main() -> None:
     try:
         write(db, tokens["worker-a"], "weekly", "late")
     except epochd.Refused as refused:
-        print("worker-a's late write is refused:", refused.status, refused.reason)
+        print("worker-a's late write is refused:", refused.http.status, refused.reason)
     print("the report is", db.execute("SELECT body FROM report").fetchone()[0])
 
 

@@ -40,6 +40,6 @@ try {
   await write(tokens.get('worker-a'), 'weekly', 'late');
 } catch (error) {
   if (!(error instanceof Refused)) throw error;
-  console.log("worker-a's late write is refused:", error.status, error.reason);
+  console.log("worker-a's late write is refused:", error.http.status, error.reason);
 }
 console.log('the report is', db.prepare('SELECT body FROM report').get()?.body);

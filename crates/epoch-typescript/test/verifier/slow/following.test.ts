@@ -41,7 +41,7 @@ function following(t: TestContext, nodes: { endpoint: string }[], options: Verif
   return (presented: string) =>
     verifier.verify(presented, 'a').then(
       () => 200,
-      (error: unknown) => (error instanceof Refused ? error.status : assert.fail(String(error))),
+      (error: unknown) => (error instanceof Refused ? error.http.status : assert.fail(String(error))),
     );
 }
 
@@ -89,7 +89,7 @@ describe('a verifier', { concurrency: true }, () => {
     using verifier = new Verifier({ pin: pinOf(), endpoints: node.endpoint });
     const error = await verifier.verify(token(1), 'a').catch((thrown: unknown) => thrown);
     assert.ok(error instanceof Refused && error instanceof NotForwarded && error.retryable);
-    assert.deepEqual([error.status, error.reason, error.headers['retry-after']], [503, 'NOT_FORWARDED', '1']);
+    assert.deepEqual([error.http.status, error.reason, error.http.headers['retry-after']], [503, 'NOT_FORWARDED', '1']);
     await until(() => warningsWith(`refuses every write: http://${node.endpoint} (it answered 502`));
 
     node.bundles = [bundle({ iat: nowS() - 2 * 86_400, maxAge: 1 })];
@@ -145,7 +145,7 @@ describe('a verifier', { concurrency: true }, () => {
     const source = `import { text } from 'node:stream/consumers';
       import { Verifier } from 'epochd';
       const verifier = new Verifier();
-      const verdict = () => verifier.verify(process.argv[1], 'a').then(({ epoch }) => epoch, ({ status }) => status);
+      const verdict = () => verifier.verify(process.argv[1], 'a').then(({ epoch }) => epoch, ({ http }) => http.status);
       console.log(await verdict());
       await text(process.stdin);
       // The freeze outlasts the time by which a fetch may be late.

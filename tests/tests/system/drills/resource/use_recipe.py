@@ -38,13 +38,22 @@ def similar_scopes_keep_their_own_fences_and_values() -> None:
     assert [http.get(url(id)).text for id in ids] == ids
 
 
+def a_body_is_stored_whatever_its_type() -> None:
+    id = run + "typed"
+    token = take(id)
+    for kind in ["application/json", "application/x-www-form-urlencoded", "text/plain"]:
+        headers, body = {"Epoch-Certificate": token, "Content-Type": kind}, f'{{"a":  "{kind}"}}'
+        http.put(url(id), content=body, headers=headers).raise_for_status()
+        assert http.get(url(id)).text == body
+
+
 def bad_requests_are_refused_and_write_nothing() -> None:
     id = run + "bad"
     for answer in [http.put(url(id), content="x"), write(id, take(id + "other"), "x")]:
         assert answer.status_code == 401, answer.text
         assert answer.headers["Epoch-Reason"] == answer.json()["reason"] == "CERTIFICATE_INVALID"
         assert answer.headers["Content-Type"].startswith("application/problem+json")
-    assert write(id.ljust(600, "x"), take(id), "x").is_client_error
+    assert write(id.ljust(600, "x"), take(id), "x").status_code == 400
     assert http.get(url(id)).status_code == 404
 
 
@@ -71,6 +80,7 @@ def racing_writers_get_no_error_but_a_refusal() -> None:
 
 
 similar_scopes_keep_their_own_fences_and_values()
+a_body_is_stored_whatever_its_type()
 bad_requests_are_refused_and_write_nothing()
 a_workers_library_raises_the_barrier_and_writes()
 racing_writers_get_no_error_but_a_refusal()

@@ -182,7 +182,7 @@ def read(id: str) -> JSONResponse:
 
 @app.exception_handler(epochd.Refused)
 def refuse(_: Request, refused: epochd.Refused) -> JSONResponse:
-    return JSONResponse(refused.problem, refused.status, refused.headers)
+    return JSONResponse(refused.http.problem, refused.http.status, refused.http.headers)
 
 
 @app.exception_handler(jwt.InvalidTokenError)
