@@ -7,6 +7,8 @@ import { after, nowMs, pause } from '../clock.js';
 const DEMAND_INTERVAL_MS = 30_000;
 /** A fetch that begins this much too late shows that the process was frozen, as in a serverless runtime. */
 const LATE_MS = 1000;
+/** During a fetch, a timer with this interval shows that the process runs. */
+const TICK_MS = 500;
 /** The longest time for which a caller waits for a fetch. */
 const WAIT_MS_MAX = 10_000;
 
@@ -18,6 +20,7 @@ export class Schedule {
   #running: Promise<void> | undefined;
   /** Whether the running fetch is the first one, or is late. The trust may then be of any age. */
   #isCatchingUp = false;
+  /** When the next fetch must begin, or during a fetch, when the next tick must come. */
   #dueMs = -Infinity;
   #demanded: { atMs: number; fetch: Promise<void> } | undefined;
   #cancelTimer: (() => void) | undefined;
@@ -31,7 +34,10 @@ export class Schedule {
 
   /** Waits for the first fetch, or for the one after a freeze, whether or not it succeeds. */
   async caughtUp(): Promise<void> {
-    if (this.#isLate()) void this.#begin(false);
+    if (this.#isLate()) {
+      this.#isCatchingUp = true;
+      void this.#begin(false);
+    }
     if (this.#running && this.#isCatchingUp) await pause(WAIT_MS_MAX, { event: this.#running });
   }
 
@@ -53,11 +59,33 @@ export class Schedule {
     return nowMs() > this.#dueMs + LATE_MS;
   }
 
+  /** Fetches until no freeze has interrupted the fetch, because such a fetch may bring an answer from before it. */
+  async #fetchUnfrozen(isOnDemand: boolean): Promise<number> {
+    let freezes = 0;
+    const tick = () => {
+      this.#cancelTimer?.();
+      if (this.#isLate()) freezes++;
+      this.#isCatchingUp ||= this.#isLate();
+      this.#dueMs = nowMs() + TICK_MS;
+      this.#cancelTimer = after(TICK_MS, tick, true);
+    };
+    tick();
+    for (;;) {
+      const before = freezes;
+      const pauseMs = await this.#fetch(isOnDemand);
+      tick();
+      if (freezes === before || this.#isStopped) {
+        this.#cancelTimer?.();
+        return pauseMs;
+      }
+    }
+  }
+
   async #begin(isOnDemand: boolean): Promise<void> {
     if (!this.#running && !this.#isStopped) {
       this.#cancelTimer?.();
       this.#isCatchingUp = this.#isLate();
-      this.#running = this.#fetch(isOnDemand).then((pauseMs) => {
+      this.#running = this.#fetchUnfrozen(isOnDemand).then((pauseMs) => {
         this.#running = undefined;
         this.#dueMs = nowMs() + pauseMs;
         if (!this.#isStopped) this.#cancelTimer = after(pauseMs, () => void this.#begin(false), true);

@@ -20,18 +20,22 @@ const NEXT_ROOT = 101;
 /** Serves `bundles`, one on each page. Without bundles, it answers as a proxy does whose node is down. */
 async function standIn(t: TestContext, ...bundles: string[]) {
   const node = { bundles, statements: [] as string[], requests: 0, endpoint: '', isFrozen: false };
+  const hooks: (() => void)[] = [];
   const numberOf = (text = '') => Number(jwtPart(text, 1).sequence);
   const server = createServer(({ url = '' }, response) => {
     node.requests++;
     const page = node.bundles.filter((text) => numberOf(text) > Number(url.split('=')[1])).slice(0, 1);
     const body = { bundles: page, statements: node.statements, sequence: numberOf(node.bundles.at(-1)) };
+    hooks.shift()?.();
     if (node.bundles.length === 0) response.writeHead(502).end();
     else if (!node.isFrozen) response.end(JSON.stringify(body));
   });
   await once(server.listen(0, '127.0.0.1'), 'listening');
   t.after(() => server.close().closeAllConnections());
   node.endpoint = `127.0.0.1:${(server.address() as AddressInfo).port}`;
-  return node;
+  /** Calls `hook` once, after the next answer is made and before it is sent. */
+  const beforeAnswer = (hook: () => void) => hooks.push(hook);
+  return Object.assign(node, { beforeAnswer });
 }
 
 function following(t: TestContext, nodes: { endpoint: string }[], options: VerifierOptions = {}) {
@@ -159,4 +163,14 @@ describe('a verifier', { concurrency: true }, () => {
     });
     assert.deepEqual(await script, { stdout: '42\n401\n', stderr: '' });
   });
+});
+
+// This test blocks the process, so it runs alone.
+test('a verifier fetches again if the process was frozen while an answer was on its way', async (t) => {
+  const node = await standIn(t, bundle({}));
+  node.beforeAnswer(() => {
+    node.bundles.push(bundle({ sequence: 2, key: 2 }));
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1600);
+  });
+  assert.equal(await following(t, [node])(token(1)), 401);
 });
