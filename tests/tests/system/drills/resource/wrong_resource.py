@@ -34,7 +34,9 @@ app = FastAPI()
 
 @contextmanager
 def connect() -> Iterator[Cursor]:
-    with pymysql.connect(read_default_file=os.environ["MYSQL_OPTION_FILE"], autocommit=True) as db:
+    options = os.environ["MYSQL_OPTION_FILE"]
+    # Setting up TLS would take longer than the whole request.
+    with pymysql.connect(read_default_file=options, autocommit=True, ssl_disabled=True) as db:
         yield db.cursor()
 
 
