@@ -20,8 +20,7 @@ use crate::settings::Settings;
 const QUESTION: Question = Question::OneStep;
 /// The number of A's writes in one race. Those that wait for a lock widen a wrong resource's gap.
 const LATE_WRITES: u32 = 3;
-/// The bounds on the number of races of one kind in one round.
-const RACES_MIN: u32 = 20;
+/// The most races of one kind in one round.
 const RACES_MAX: u32 = 200;
 /// With fewer overlapping races, the check counts as not tested.
 const OVERLAPS_MIN: u32 = 10;
@@ -60,6 +59,12 @@ impl Kind {
             Self::First => Mistake::NoLockAtFirstWrite,
             Self::Barriers => Mistake::BarrierNotAtomic,
         }
+    }
+
+    /// The fewest races in one round. On a busy machine, about one race in eight hits the gap at a
+    /// first write, and one in two hits a check before the transaction.
+    fn races_min(self) -> u32 {
+        if self == Self::First { 60 } else { 20 }
     }
 
     /// How long the races of one round run, within the two bounds on their count.
@@ -154,7 +159,7 @@ impl Races<'_> {
         }
         self.write_time = first.ended - first.began;
         let deadline = Instant::now() + kind.time() * rounds;
-        while self.tally.races < RACES_MIN * rounds
+        while self.tally.races < kind.races_min() * rounds
             || (self.tally.races < RACES_MAX * rounds && Instant::now() < deadline)
         {
             if kind == Kind::First {
