@@ -27,7 +27,7 @@ pub struct Verdict {
     /// What was run.
     #[serde(flatten)]
     pub start: Start,
-    /// Whether every check held.
+    /// Whether every check held, and every question's answer suffices.
     pub passed: bool,
     /// Whether the recording has no end, and nothing else is wrong with it.
     pub incomplete: bool,

@@ -1,5 +1,5 @@
 //! Runs the steps that all drills share: it sets up, starts the clients, runs the rounds, checks
-//! the results, and returns the recording.
+//! the results, and returns the recording. The drill `resource` shares only the set-up and the end.
 
 use std::future::Ready;
 use std::path::Path;
