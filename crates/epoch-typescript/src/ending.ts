@@ -15,7 +15,7 @@ export async function endingOf(lease: Lease, error: unknown): Promise<unknown> {
     for (const inner of [causeOf(found), errors, detail].flat()) causes.add(inner);
   }
   // Some SDKs drop an error's cause. A caller that does not see `CallInDoubt` would repeat the call.
-  const doubt = lease.callInDoubt;
+  const doubt = lease.gatewayCalls.failure;
   if (doubt) return new (doubt.constructor as typeof EpochError)(doubt.message, doubt.detail, { cause: error });
   if (isDisconnect(error)) {
     // A successor may have ended the connection before this worker learned of its loss, so check with the cluster.
@@ -33,7 +33,7 @@ export async function endingOf(lease: Lease, error: unknown): Promise<unknown> {
  * If the step succeeded, the model would repeat the call in another step, as a new action.
  */
 export function requireAnswers(lease: Lease): void {
-  const [tool] = lease.unanswered?.values() ?? [];
+  const [tool] = lease.gatewayCalls.unanswered.values() ?? [];
   if (tool === undefined || !lease.isStep) return;
   const message =
     `the step's call of the tool ${JSON.stringify(tool)} got no answer, and may still run; ` +

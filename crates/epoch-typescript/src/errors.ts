@@ -251,6 +251,7 @@ const BY_REASON = new Map<unknown, typeof EpochError>([
   ['EPOCH_SUPERSEDED', Superseded],
   ['GRANT_LIMIT', Unavailable],
   ['INCARNATION_VOID', IncarnationVoid],
+  ['INTENT_REQUIRED', UsageError],
   ['INTENT_REUSED', IntentReused],
   ['INVALID_ARGUMENT', UsageError],
   ['LOCK_DELAYED', ScopeHeld],

@@ -262,7 +262,7 @@ export class Grant {
   }
 
   #ending(): Error | undefined {
-    return this.#hold.callInDoubt ?? (this.#released ? this.#released.loss : this.#hold.loss());
+    return this.#hold.gatewayCalls.failure ?? (this.#released ? this.#released.loss : this.#hold.loss());
   }
 
   #watch<T>(result: Promise<T>): Promise<T> {
@@ -270,7 +270,7 @@ export class Grant {
   }
 
   #throw(error: unknown): never {
-    this.#hold.hasThrown ||= error instanceof (this.#hold.callInDoubt?.constructor ?? GrantLost);
+    this.#hold.hasThrown ||= error instanceof (this.#hold.gatewayCalls.failure?.constructor ?? GrantLost);
     throw error;
   }
 }

@@ -9,7 +9,8 @@ import type { TaskAttempt } from './attempts/task.js';
 import { after } from './clock.js';
 import type { Cluster } from './cluster.js';
 import { requireOtherTask } from './detached.js';
-import { type EpochError, GrantLost, UsageError } from './errors.js';
+import { GrantLost, UsageError } from './errors.js';
+import { BlockCalls } from './gateway/block-calls.js';
 import { formatHandle, type Handle } from './handle.js';
 import { addHold, removeHold } from './holds.js';
 import type { Lease } from './lease.js';
@@ -31,8 +32,7 @@ export class Hold implements Lease {
   readonly scope: string;
   readonly guardSchema: string;
   readonly signal: AbortSignal;
-  callInDoubt: EpochError | undefined;
-  readonly unanswered = new Map<unknown, string>();
+  readonly gatewayCalls = new BlockCalls();
   isUnaware = false;
   isDetached = false;
   readonly dismissal: AbortSignal | undefined;
@@ -253,7 +253,7 @@ export class Hold implements Lease {
     if (request.proof) {
       throw new UsageError('a grant with a proof cannot be detached, as its key stays in this process; omit proof');
     }
-    const ending = this.loss() ?? this.callInDoubt;
+    const ending = this.loss() ?? this.gatewayCalls.failure;
     if (ending) throw ending;
     this.#session.isKept = true;
     this.isDetached = true;

@@ -1,7 +1,8 @@
 // The internal view of a grant, which the database drivers and the gateway helpers use.
 
 import type { TaskAttempt } from './attempts/task.js';
-import type { EpochError, GrantLost } from './errors.js';
+import type { GrantLost } from './errors.js';
+import type { BlockCalls } from './gateway/block-calls.js';
 import type { ChainDocuments } from './trust-chain.js';
 
 /** There is one `Lease` for each grant. It may come from another copy of the package. */
@@ -21,16 +22,7 @@ export interface Lease {
   readonly guardSchema: string;
   /** A signal that aborts as soon as `loss()` returns an error. */
   readonly signal: AbortSignal;
-  /**
-   * The error of a gateway call whose outcome is unknown, or of a step's refused call that the step must retry. The
-   * error stops this block's further writes, and is thrown when the block ends.
-   */
-  callInDoubt: EpochError | undefined;
-  /**
-   * The names of the tools whose calls have no answer yet, keyed by intent id. A lease from an older copy of the
-   * package lacks the field.
-   */
-  readonly unanswered?: Map<unknown, string>;
+  readonly gatewayCalls: BlockCalls;
   /** Set by tests that simulate a late writer. Only a guard's refusal or the block's end then counts as a loss. */
   isUnaware: boolean;
   /** Set if the grant has outlived its attempt. Even an admitted transaction must not commit after that. */

@@ -14,7 +14,6 @@ from . import _native, _settings
 from ._calls import awaitable, can_wait
 from ._cluster import Cluster
 from ._errors import AttemptReplaced, GrantLost, Refused, Unavailable, UsageError, translated
-from ._guesses import Guesses
 from ._reply import Reply
 
 #: How long the end of a block waits for the cluster to report whether the attempt was replaced.
@@ -55,7 +54,6 @@ class Attempt:
         #: Why the job system has given this attempt up, once `review` has found that out.
         self.given_up: str | None = None
         self._clusters: list[Cluster] = []
-        self._guesses: dict[tuple[str, str], Guesses] = {}
         self._has_ended = False
         #: Once the job has ended, its remaining grants count as lost. `_held` has a callback for
         #: each held grant, which marks that grant as lost.
@@ -68,9 +66,6 @@ class Attempt:
     def intent(self, step: str) -> str:
         with translated():
             return _native.task_intent(self.task, _settings.text("step", step))
-
-    def guesses(self, kind: str, scope: str) -> Guesses:
-        return self._guesses.setdefault((kind, scope), Guesses(self.intent(kind)))
 
     @contextmanager
     def applied(self) -> Iterator[None]:

@@ -136,12 +136,7 @@ class Refused(Error):
 
 
 class Superseded(Refused, GrantLost):
-    """A guard has seen a later holder. Save the unwritten work elsewhere; do not retry.
-
-    Once a program has created a `Gateway` or called `fence_tools`, a grant's block also raises this
-    error if its grant expires or is revoked. If no guard has refused, `reason` can then be
-    `SESSION_EXPIRED`, and `intent_recorded` is false.
-    """
+    """A guard has seen a later holder. Save the unwritten work elsewhere; do not retry."""
 
     @property
     def intent_recorded(self) -> bool:
@@ -231,6 +226,7 @@ _BY_REASON: dict[str | None, type[Error]] = {
     "EPOCH_FORKED": EpochForked,
     "EPOCH_SUPERSEDED": Superseded,
     "INCARNATION_VOID": IncarnationVoid,
+    "INTENT_REQUIRED": UsageError,
     "INTENT_REUSED": IntentReused,
     "INVALID_ARGUMENT": UsageError,
     "LOCK_DELAYED": ScopeHeld,

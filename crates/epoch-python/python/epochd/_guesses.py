@@ -17,8 +17,9 @@ from __future__ import annotations
 
 import itertools
 import uuid
+import weakref
 from dataclasses import dataclass, replace
-from typing import Literal
+from typing import Any, Literal, cast
 
 Outcome = Literal[
     # These outcomes use up the call's intent id.
@@ -143,3 +144,13 @@ class Guesses:
             self._unclear.setdefault(sending.call, {})[sending.intent] = left
         else:
             self._unclear.get(sending.call, {}).pop(sending.intent, None)
+
+
+_by_owner: Any = weakref.WeakKeyDictionary()
+
+
+def guesses_of(lease: Any, kind: str) -> Guesses:
+    attempt = lease.attempt
+    guesses = Guesses(attempt.intent(kind) if attempt else None)
+    known = _by_owner.setdefault(attempt or lease, {})
+    return cast(Guesses, known.setdefault((kind, lease.arguments.scope), guesses))

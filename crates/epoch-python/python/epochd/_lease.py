@@ -27,7 +27,7 @@ from ._errors import (
     UsageError,
     translated,
 )
-from ._guesses import Guesses
+from ._gateway.block_calls import BlockCalls
 from ._reply import Reply
 from ._session import POLL_MS_LAST, RELEASE_SECONDS, Session, sessions_of, when_closed
 from ._settings import Duration, GrantArguments, seconds
@@ -67,14 +67,7 @@ class Lease:
         #: If this block resumed a grant that was kept for open transactions, this holds the
         #: transactions that earlier blocks had admitted.
         self.earlier = Transactions()
-        #: The error of a gateway call whose outcome is unknown, or of a step's refused call that
-        #: the step must retry. Once it is set, the gateway refuses this block's writes.
-        self.call_in_doubt: Error | None = None
-        #: The names of the tools whose calls have no answer yet, keyed by intent id.
-        self.unanswered: dict[str, str] = {}
-        self.guesses = attempt.guesses("tool", arguments.scope) if attempt else Guesses(None)
-        #: HTTP requests get a generated intent id only if the grant has a task.
-        self.request_guesses = attempt.guesses("post", arguments.scope) if attempt else None
+        self.gateway_calls = BlockCalls()
         self.commits = Commits()
         self._outlived: GrantLost | None = None
         self.granted = Reply()

@@ -39,7 +39,7 @@ export function credentials(lease: Lease | undefined, method: string, url: strin
   // A call is sent even if its grant is lost, because only the gateway knows whether the call is a write, and
   // whether its intent has already taken effect. However, a gateway that has not yet seen the next holder would
   // forward the write. To make the gateway refuse it, send an expected revision that no scope can reach.
-  if (lease.loss() ?? lease.callInDoubt) values.push(['expected-revision', Number.MAX_SAFE_INTEGER]);
+  if (lease.loss() ?? lease.gatewayCalls.failure) values.push(['expected-revision', Number.MAX_SAFE_INTEGER]);
   return values;
 }
 
@@ -55,12 +55,12 @@ export function refused(lease: Lease | undefined, refusal: EpochError): EpochErr
     return new CertificateInvalid(`${refusal.message}; ${hint}`, refusal.detail);
   }
   // The first `CallInDoubt` stays. It replaces a step's retryable refusal, because it needs an operator.
-  if (refusal instanceof CallInDoubt && !(lease.callInDoubt instanceof CallInDoubt)) lease.callInDoubt = refusal;
+  if (refusal instanceof CallInDoubt && !(lease.gatewayCalls.failure instanceof CallInDoubt)) lease.gatewayCalls.failure = refusal;
   if (refusal instanceof GrantLost) {
     lease.lose(refusal);
     return refusal;
   }
-  if (lease.callInDoubt) return lease.callInDoubt;
+  if (lease.gatewayCalls.failure) return lease.gatewayCalls.failure;
   const loss = lease.loss();
   if (!loss) return refusal;
   const Kind = loss.constructor as typeof EpochError;

@@ -54,7 +54,7 @@ export class ToolFence {
 
   async #callTool(lease: Lease | undefined, message: Message, rest: unknown[]): Promise<unknown> {
     // If a framework swallowed `CallInDoubt`, throw it again. Otherwise the model would rephrase and repeat the call.
-    if (lease?.callInDoubt) throw lease.callInDoubt;
+    if (lease?.gatewayCalls.failure) throw lease.gatewayCalls.failure;
     if (membersOf(rest[1]).task) rest[0] = orRefusal(rest[0]);
     const call = `a call of the tool ${JSON.stringify(message.params?.name)}`;
     let result;
@@ -106,10 +106,10 @@ export class ToolFence {
     const sending = guesses.begin(this.#id, hasOwnIntent ? undefined : digestOf(name, args));
     const named = hasOwnIntent ? message : withMeta(message, [['intent', sending.intent]]);
     const intent = named.params?._meta?.['epochd/intent'];
-    lease.unanswered?.set(intent, name);
+    lease.gatewayCalls.unanswered.set(intent, name);
     try {
       const result = await this.#send(lease, named, rest);
-      if (!(refusalOf(result) instanceof CallInFlight)) lease.unanswered?.delete(intent);
+      if (!(refusalOf(result) instanceof CallInFlight)) lease.gatewayCalls.unanswered.delete(intent);
       const outcome = outcomeOf(result);
       if (outcome === 'delegated') this.#beginTask(lease, taskIdOf(result), sending);
       else guesses.end(sending, outcome);
@@ -117,7 +117,7 @@ export class ToolFence {
       if (outcome !== 'replayed' || ownsReplay(sending, { isError: false })) return result;
     } catch (error) {
       const outcome = outcomeOfError(error);
-      if (outcome !== 'unanswered') lease.unanswered?.delete(intent);
+      if (outcome !== 'unanswered') lease.gatewayCalls.unanswered.delete(intent);
       guesses.end(sending, outcome);
       recordOutcome(lease, intent, outcome);
       if (!isReplayedError(error) || ownsReplay(sending, { isError: true })) throw error;
@@ -183,7 +183,7 @@ async function sendAsStep(lease: Lease, send: () => Promise<unknown>): Promise<u
     if (error !== refusal) throw error;
     if (!(error instanceof CallInFlight) || nowMs() >= deadline) {
       // A framework may catch this error and pass it to the model. The step must fail anyway.
-      lease.callInDoubt = error;
+      lease.gatewayCalls.failure = error;
       throw error;
     }
     await pause(PAUSE_MS);

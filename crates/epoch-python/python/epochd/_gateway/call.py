@@ -26,7 +26,7 @@ def credentials(lease: Lease | None, method: str, url: str) -> dict[str, str | i
     values: dict[str, str | int] = {"certificate": certificate}
     if proof := lease.proof(method, url, certificate):
         values["proof"] = proof
-    if lease.loss() is not None or lease.call_in_doubt is not None:
+    if lease.loss() is not None or lease.gateway_calls.failure is not None:
         # This call must not write any more. It is still sent, because only the gateway knows
         # whether the call is a write, and whether its intent took effect earlier. But a gateway
         # that has not seen the successor yet would forward the write. So set an expected revision
@@ -44,11 +44,11 @@ def refused(lease: Lease | None, refusal: Error) -> Error:
     if lease is None:
         return refusal
     if isinstance(refusal, CallInDoubt):
-        lease.call_in_doubt = refusal
+        lease.gateway_calls.failure = refusal
     elif isinstance(refusal, GrantLost):
         lease.lose(refusal)
-    elif lease.call_in_doubt is not None:
-        return lease.call_in_doubt
+    elif lease.gateway_calls.failure is not None:
+        return lease.gateway_calls.failure
     elif (loss := lease.loss()) is not None:
         return as_superseded(loss, gateway=refusal.detail["gateway"])
     return refusal

@@ -48,8 +48,8 @@ def ending_in(error: BaseException, *also: type[Error]) -> Error | None:
 def raise_ending(lease: Lease, loss: GrantLost | None, error: BaseException | None) -> None:
     """Raises the gateway error that an SDK or a framework has wrapped or swallowed in the block."""
     if error is None:
-        if lease.call_in_doubt is not None:
-            raise lease.call_in_doubt
+        if lease.gateway_calls.failure is not None:
+            raise lease.gateway_calls.failure
         if _has_gateway and type(loss) is GrantLost:
             raise as_superseded(loss)
         if loss is None:
@@ -65,7 +65,7 @@ def _require_answers(lease: Lease) -> None:
     The step's retry repeats the call under the same intent. If the step succeeded, the model would
     repeat the call in another step, as a new action.
     """
-    if lease.is_step and (tools := list(lease.unanswered.values())):
+    if lease.is_step and (tools := list(lease.gateway_calls.unanswered.values())):
         raise from_gateway(
             "mcp",
             "CALL_IN_FLIGHT",

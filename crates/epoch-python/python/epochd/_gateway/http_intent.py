@@ -10,7 +10,7 @@ import hashlib
 from typing import Any
 from urllib.parse import urlsplit
 
-from .._guesses import Outcome
+from .._guesses import Outcome, guesses_of
 from .._lease import Lease
 
 _READS = ("GET", "HEAD", "OPTIONS")
@@ -28,7 +28,7 @@ class RequestIntent:
     def __init__(self, lease: Lease | None, request: Any, body: bytes | None) -> None:
         #: The header to add, if any.
         self.headers: dict[str, str] = {}
-        self._guesses = lease.request_guesses if lease and request.method not in _READS else None
+        self._guesses = guesses_of(lease, "post") if lease and lease.attempt and request.method not in _READS else None
         if lease is None or self._guesses is None:
             return
         url = urlsplit(str(request.url))

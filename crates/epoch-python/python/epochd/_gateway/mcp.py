@@ -17,7 +17,7 @@ from mcp import Client, ClientSession, MCPError, types
 from pydantic_core import to_jsonable_python
 
 from .._errors import CallInDoubt, CallInFlight, Error, GrantLost, UsageError, from_gateway
-from .._guesses import Guesses, Outcome, Sending
+from .._guesses import Guesses, Outcome, Sending, guesses_of
 from .._lease import Lease
 from .call import (
     BARRIER_PAUSE_SECONDS,
@@ -93,10 +93,10 @@ async def call_fenced(
 ) -> Result:
     """Calls `send(meta=...)` with the grant's credentials. Raises `GrantLost` or `CallInDoubt`."""
     lease = lease_from(settings.source)
-    if lease is not None and lease.call_in_doubt is not None:
+    if lease is not None and lease.gateway_calls.failure is not None:
         # Middleware has swallowed an earlier `CallInDoubt`. Raise it again, or the model could
         # repeat that call with other arguments, and so under a new intent id.
-        raise lease.call_in_doubt
+        raise lease.gateway_calls.failure
     call = f"a call of the tool {tool!r}"
     try:
         if lease is None:
@@ -140,7 +140,7 @@ async def _send_as_step(lease: Lease, send: Callable[[], Awaitable[Result]]) -> 
             raise error
         if not isinstance(error, CallInFlight) or time.monotonic() >= deadline:
             # A framework may catch this error and pass it to the model. The step must fail anyway.
-            lease.call_in_doubt = error
+            lease.gateway_calls.failure = error
             raise error
         await asyncio.sleep(BARRIER_PAUSE_SECONDS)
 
@@ -160,13 +160,13 @@ async def _send_with_intent(
     meta: dict[str, Any],
     send: Callable[..., Awaitable[Result]],
 ) -> Result:
-    guesses = lease.guesses
+    guesses = guesses_of(lease, "tool")
     digest = None if "epochd/intent" in meta else _digest_of(tool, arguments)
     while True:
         signed = {**meta, **_meta_for(lease, tool)}
         sending = guesses.begin(settings.server_id, digest)
         intent = str(meta.get("epochd/intent", sending.intent))
-        lease.unanswered[intent] = tool
+        lease.gateway_calls.unanswered[intent] = tool
         try:
             result = await send(meta={"epochd/intent": sending.intent, **signed})
         except BaseException as error:
@@ -174,13 +174,13 @@ async def _send_with_intent(
             guesses.end(sending, outcome)
             # The SDK raises a plain `RuntimeError` for a result that breaks the output schema.
             if outcome != "unanswered" or type(error) is RuntimeError:
-                lease.unanswered.pop(intent, None)
+                lease.gateway_calls.unanswered.pop(intent, None)
             if outcome != "replayed" or sending.owns_replay(is_error=True):
                 raise
             continue
         guesses.end(sending, _outcome_of(result))
         if not isinstance(_refusal_of(result), CallInFlight):
-            lease.unanswered.pop(intent, None)
+            lease.gateway_calls.unanswered.pop(intent, None)
         if not is_replay(result) or sending.owns_replay(is_error=False):
             for answers in _collectors.get():
                 answers.append(Answer(guesses, sending, result))
