@@ -126,8 +126,11 @@ reasons! {
     CallInDoubt = "CALL_IN_DOUBT", "do not repeat it another way; have an operator resolve the call";
     /// A gateway cannot reach its ledger or its upstream, and has not forwarded the call.
     NotForwarded = "NOT_FORWARDED", "try again later, with the same intent id";
-    /// A higher attempt of this task has begun.
+    /// A higher attempt of this task has begun, or a later step of this run.
     AttemptReplaced = "ATTEMPT_REPLACED", "stop, and leave the job to that attempt; if the numbers have started over, use a new task name or `epochctl task clear`";
+    /// A gateway has not forwarded a write without an intent id, because a retry of the caller's
+    /// task would repeat it.
+    IntentRequired = "INTENT_REQUIRED", "give the write an intent id, or declare its route repeatable";
 }
 
 impl fmt::Display for Reason {

@@ -35,7 +35,7 @@ fn codes(reason: Reason) -> (Code, u16) {
         Reason::RequestIdReused | Reason::RequestIdTooOld | Reason::IntentReused => {
             (Code::InvalidArgument, 422)
         }
-        Reason::InvalidArgument => (Code::InvalidArgument, 400),
+        Reason::InvalidArgument | Reason::IntentRequired => (Code::InvalidArgument, 400),
         Reason::SessionExpired | Reason::TargetExpired | Reason::NotFound => (Code::NotFound, 404),
         Reason::CertificateInvalid | Reason::Unauthenticated => (Code::Unauthenticated, 401),
         Reason::PermissionDenied => (Code::PermissionDenied, 403),

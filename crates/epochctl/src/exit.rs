@@ -180,6 +180,7 @@ fn code_of(reason: Reason) -> u8 {
         | Reason::InvalidArgument
         | Reason::RevisionMismatch
         | Reason::IntentReused
+        | Reason::IntentRequired
         | Reason::CallInFlight
         | Reason::CallInDoubt
         | Reason::NotForwarded

@@ -19,7 +19,7 @@ use crate::checkout::Head;
 /// How many hexadecimal digits of the commit's id are shown.
 const COMMIT_DIGITS: usize = 10;
 
-/// Expands to a `&'static str` such as `"0.2.0 (0123456789)"`: the workspace's version, and the
+/// Expands to a `&'static str` such as `"0.3.0 (0123456789)"`: the workspace's version, and the
 /// commit that is checked out. Uncommitted changes are not marked. If the sources are not a git
 /// checkout, the text is the version alone.
 ///

@@ -78,6 +78,7 @@ fn of_reason(reason: Reason) -> TryOutcome {
         | Reason::InvalidArgument
         | Reason::RevisionMismatch
         | Reason::IntentReused
+        | Reason::IntentRequired
         | Reason::CallInFlight
         | Reason::CallInDoubt
         | Reason::NotForwarded
