@@ -6,8 +6,8 @@
 // | `fence.ts` | Runs an activity as an attempt, and decides whether its outcome is reported. |
 // | `execution.ts` | Names and numbers the attempt, and asks Temporal whether it still waits for it. |
 // | `deadline.ts` | Gives the attempt up at its deadline or its cancellation. |
-// | `steps.ts` | Resumes the workflow's grants around an activity. |
-// | `run-grants.ts` | The activities that acquire, reissue and release a workflow's grant. |
+// | `steps.ts` | Resumes the workflow's grants around an activity, and raises their barriers. |
+// | `run-grants.ts` | The activities that a workflow's block runs itself. |
 // | `background.ts` | Runs such an activity without occupying a slot of the worker. |
 
 import { keepThreadReady } from '../keepalive/index.js';

@@ -5,7 +5,7 @@ import { type Client, connect } from '../client.js';
 import { UsageError } from '../errors.js';
 import { checkOptions } from '../values.js';
 import { fenceActivities } from './fence.js';
-import { type Barriers, RunGrants } from './run-grants.js';
+import { RunGrants } from './run-grants.js';
 import { resumeSteps } from './steps.js';
 
 /**
@@ -14,10 +14,12 @@ import { resumeSteps } from './steps.js';
  */
 const WORKFLOW_MODULE = 'epochd/workflow';
 
+type Barriers = readonly object[] | ((scope: string) => readonly object[] | PromiseLike<readonly object[]>);
+
 export interface PluginOptions {
   /** The client for the workflows' grants. Default: `connect()`. */
   client?: Client | undefined;
-  /** The databases and gateways in which a workflow raises its barriers, or a function that gives them for a scope. */
+  /** The barriers that each activity of a block raises besides the client's, or a function of the scope. */
   barriers?: Barriers | undefined;
 }
 
@@ -39,7 +41,7 @@ export interface EpochdPlugin {
  *
  * Also pass the plugin to `bundleWorkflowCode` and to `Worker.runReplayHistory`, where it needs no options.
  *
- * The plugin adds the activities `epochd.acquire`, `epochd.reissue` and `epochd.release` to a worker that has
+ * The plugin adds the activities `epochd.acquire`, `epochd.fence` and `epochd.release` to a worker that has
  * activities, or if `barriers` is given. All such workers of a task queue need the same barriers.
  */
 export function epochdPlugin(options: PluginOptions = {}): EpochdPlugin {
@@ -51,8 +53,9 @@ export function epochdPlugin(options: PluginOptions = {}): EpochdPlugin {
   if (barriers !== undefined && !Array.isArray(barriers) && typeof barriers !== 'function') {
     throw new UsageError('barriers must be an array, as in barriers: [pool], or a function of the scope');
   }
-  const runGrants = new RunGrants(client, barriers ?? []);
-  const steps = (context: Context) => resumeSteps(client, context);
+  const barriersOf = async (scope: string) => (typeof barriers === 'function' ? barriers(scope) : barriers);
+  const runGrants = new RunGrants(client, barriersOf);
+  const steps = (context: Context) => resumeSteps({ client, barriersOf, context });
   return {
     name: 'epochd',
     configureWorker(worker) {

@@ -4,11 +4,11 @@ import { Buffer } from 'node:buffer';
 import { ApplicationFailure, type Context } from '@temporalio/activity';
 import type { Client } from '../client.js';
 import { isGone } from '../detached.js';
-import { GIVEN_UP, GrantLost } from '../errors.js';
+import { GIVEN_UP, GrantLost, UsageError } from '../errors.js';
 import { Grant } from '../grant.js';
 import { markStepGrant } from '../overlap.js';
 import { onAbort } from '../signals.js';
-import { GRANTS_HEADER, RUN_RESET, type StepGrant } from '../workflow/wire.js';
+import { GRANTS_HEADER, OLD_RUN, RUN_RESET, type StepGrant } from '../workflow/wire.js';
 import { isShutdown } from './deadline.js';
 import type { ActivityFence } from './fence.js';
 
@@ -16,41 +16,54 @@ interface StepInput {
   headers?: Record<string, { data?: Uint8Array | null } | undefined>;
 }
 
-export function resumeSteps(client: Client, context: Context): ActivityFence {
-  const { info } = context;
+/** Returns the plugin's barriers for a scope, or undefined if the plugin names none. */
+export type BarriersOf = (scope: string) => Promise<readonly object[] | undefined>;
+
+interface Resumer {
+  client: Client;
+  barriersOf: BarriersOf;
+  context: Context;
+}
+
+export function resumeSteps(resumer: Resumer): ActivityFence {
   return {
     inbound: {
       async execute(input, next) {
         const header = (input as StepInput).headers?.[GRANTS_HEADER]?.data;
-        if (!header) return next(input);
-        const grants = JSON.parse(Buffer.from(header).toString()) as StepGrant[];
-        const runId = info.workflowExecution?.runId;
-        // The run from before the reset may still have steps running under the handle's epoch.
+        const grants = header ? (JSON.parse(Buffer.from(header).toString()) as Partial<StepGrant>[]) : [];
+        if (!grants.every(isComplete)) throw ApplicationFailure.nonRetryable(OLD_RUN, 'UsageError');
+        const runId = resumer.context.info.workflowExecution?.runId;
+        // A position from before a reset would not end the old run's later steps.
         if (grants.some((grant) => grant.run_id !== runId)) {
-          const message = 'the workflow was reset while it held a grant; it runs this step again under a new epoch';
+          const message = 'the workflow was reset, so it starts this activity again as a new step';
           throw ApplicationFailure.create({ message, type: RUN_RESET, nonRetryable: true, details: [runId] });
         }
-        return runUnder(client, context, grants, () => next(input));
+        return runUnder(resumer, grants, () => next(input));
       },
     },
   };
 }
 
+function isComplete(grant: Partial<StepGrant>): grant is Required<StepGrant> {
+  return grant.run_handle !== undefined && grant.position !== undefined;
+}
+
 async function runUnder(
-  client: Client,
-  context: Context,
-  grants: StepGrant[],
-  step: () => Promise<unknown>,
+  resumer: Resumer,
+  [outermost, ...inner]: Required<StepGrant>[],
+  activity: () => Promise<unknown>,
 ): Promise<unknown> {
-  const [outermost, ...inner] = grants;
-  if (!outermost) return step();
+  if (!outermost) return activity();
+  const { client, barriersOf, context } = resumer;
+  const { step, beside_from: besideFrom, given_up: givenUp } = outermost.position;
+  const options = { step, besideFrom, givenUp, barriers: await barriersOf(outermost.scope) };
   const progress = { isResumed: false };
   try {
-    return await client.withResumed(outermost.handle, (grant) => {
+    return await client.withResumed(outermost.run_handle, options, (grant) => {
       progress.isResumed = true;
       markStepGrant(grant);
       if (context.info.isLocal) dismissIfCancelled(context, grant);
-      return runUnder(client, context, inner, step);
+      return runUnder(resumer, inner, activity);
     });
   } catch (error) {
     if (context.info.isLocal && error instanceof GrantLost && context.cancellationSignal.aborted) {
@@ -58,7 +71,10 @@ async function runUnder(
       await context.cancelled;
     }
     // A loss during the step may be only this worker's, so it stays retryable. The retry's resume decides.
-    throw progress.isResumed ? error : finalIfGone(error);
+    if (progress.isResumed) throw error;
+    // A grant that has ended never comes back.
+    if (error instanceof GrantLost && isGone(error)) throw ApplicationFailure.nonRetryable(error.message, 'GrantLost');
+    return rethrowFinal(error);
   }
 }
 
@@ -72,8 +88,7 @@ function dismissIfCancelled({ cancellationSignal: signal }: Context, grant: Gran
   else onAbort(signal, dismiss);
 }
 
-/** Makes the cluster's refusal of a handle non-retryable, because a grant that has ended never comes back. */
-export function finalIfGone(error: unknown): unknown {
-  const isFinal = error instanceof GrantLost && isGone(error);
-  return isFinal ? ApplicationFailure.nonRetryable(error.message, 'GrantLost') : error;
+/** Makes a `UsageError` non-retryable, because each retry would have the same arguments. */
+export function rethrowFinal(error: unknown): never {
+  throw error instanceof UsageError ? ApplicationFailure.nonRetryable(error.message, error.name) : error;
 }

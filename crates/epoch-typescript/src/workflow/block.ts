@@ -1,4 +1,4 @@
-// One block of `withWorkflowGrant`: its turn within the run, and the activities that acquire and release its scope.
+// One block of `withWorkflowGrant`: its turn within the run, its steps, and the activities that it runs itself.
 
 import {
   ActivityCancellationType,
@@ -6,15 +6,15 @@ import {
   AsyncLocalStorage,
   CancellationScope,
   condition,
-  isCancellation,
   log,
   scheduleActivity,
 } from '@temporalio/workflow';
-import { ACQUIRE, type Issued, REISSUE, type Reissue, RELEASE, type Release, type Terms } from './wire.js';
+import { Positions } from './positions.js';
+import { ACQUIRE, FENCE, type Issued, RELEASE, type StepGrant, type Terms } from './wire.js';
 
 const RETRY = { maximumInterval: '10s' } as const;
-/** How long one attempt to release may take, and so how long a dead worker delays the release. */
-const RELEASE_MS = 20_000;
+/** How long one attempt to release or to fence may take, and so how long a dead worker delays that. */
+const CALL_MS = 20_000;
 /**
  * The options of an activity that may wait for the scope or for a barrier. One attempt waits for at most 24 h. The
  * heartbeat's time-out is how long a dead worker delays the run.
@@ -45,9 +45,10 @@ export function hasOpenBlocks(): boolean {
 }
 
 export class Block {
-  /** The grant's newest handle. It is undefined until the scope is acquired. */
-  issued: Issued | undefined;
-  #reissued: Promise<void> | undefined;
+  /** The result of the acquire. A block encloses no code before it has one. */
+  #issued: Issued = { run_id: '' };
+  readonly #positions = new Positions();
+  #isFencing = false;
   #released: Promise<void> | undefined;
 
   constructor(
@@ -59,6 +60,10 @@ export class Block {
     return this.#released !== undefined;
   }
 
+  get isFromOldWorker(): boolean {
+    return this.#issued.run_handle === undefined;
+  }
+
   /** Waits for the run's other blocks of the scope. They share a task, so this block's acquire would replace theirs. */
   async takeTurn(): Promise<void> {
     const isFree = () => !turns.has(this.terms.scope) && !isRunEnding;
@@ -68,23 +73,26 @@ export class Block {
   }
 
   async acquire(): Promise<void> {
-    this.issued = await this.#call<Issued>(ACQUIRE, this.terms, WAITING);
+    this.#issued = await this.#call<Issued>(ACQUIRE, [this.terms], WAITING);
   }
 
-  /** Replaces a handle from before the workflow's reset. Parallel steps share one reissue. */
-  async reissue(stale: Issued): Promise<void> {
-    while (this.issued === stale) {
-      const isOwn = !this.#reissued;
-      this.#reissued ??= this.#call<Issued>(REISSUE, { ...this.terms, handle: stale.handle }, WAITING)
-        .then((issued) => void (this.issued = issued))
-        .finally(() => (this.#reissued = undefined));
-      try {
-        await this.#reissued;
-      } catch (error) {
-        // Another step's cancellation must not cancel this step.
-        if (isOwn || !isCancellation(error)) throw error;
-      }
+  beginStep(): StepGrant {
+    return { scope: this.terms.scope, position: this.#positions.begin(Date.now()), ...this.#issued };
+  }
+
+  succeedStep({ position }: StepGrant): void {
+    this.#positions.succeed(position);
+  }
+
+  /** `runId` is the new run's, if the step has failed because the workflow was reset. */
+  giveUpStep({ position }: StepGrant, runId: string | undefined): void {
+    this.#positions.giveUp(position);
+    if (runId !== undefined && runId !== this.#issued.run_id) {
+      this.#issued.run_id = runId;
+      this.#positions.reset();
     }
+    if (this.#isFencing || !this.#needsFence()) return;
+    void enclosing.run([this], () => CancellationScope.nonCancellable(() => this.#fence()));
   }
 
   /** Releases the scope once, even in a cancelled workflow. It never rejects. */
@@ -93,8 +101,8 @@ export class Block {
     return (this.#released ??= CancellationScope.nonCancellable(async () => {
       try {
         // After the TTL, the grant has expired by itself.
-        const options = { scheduleToCloseTimeout: ttlMs, startToCloseTimeout: RELEASE_MS, retry: RETRY };
-        await this.#call(RELEASE, { scope, handle: this.issued?.handle ?? null }, options);
+        const options = { scheduleToCloseTimeout: ttlMs, startToCloseTimeout: CALL_MS, retry: RETRY };
+        await this.#call(RELEASE, [{ scope, handle: this.#issued.run_handle ?? null }], options);
       } catch (error) {
         log.warn(`epochd: ${JSON.stringify(scope)} was not released, and is held until its TTL ends`, { error });
       }
@@ -102,7 +110,22 @@ export class Block {
     }));
   }
 
-  #call<T>(type: string, argument: Terms | Reissue | Release, options: ActivityOptions): Promise<T> {
-    return scheduleActivity<T>(type, [argument], { ...options, taskQueue: this.taskQueue });
+  #needsFence(): boolean {
+    return this.#positions.needsFence && !this.hasEnded && !this.isFromOldWorker;
+  }
+
+  /** Runs empty steps, because the next real step may be far off. */
+  async #fence(): Promise<void> {
+    this.#isFencing = true;
+    try {
+      while (this.#needsFence()) await this.#call(FENCE, [], { startToCloseTimeout: CALL_MS, retry: RETRY });
+    } catch {
+      // An empty step fails only for a cause that the block's other steps report too.
+    }
+    this.#isFencing = false;
+  }
+
+  #call<T>(type: string, args: unknown[], options: ActivityOptions): Promise<T> {
+    return scheduleActivity<T>(type, args, { ...options, taskQueue: this.taskQueue });
   }
 }

@@ -27,7 +27,7 @@ export interface WorkflowGrantOptions {
   audience?: string | readonly string[] | undefined;
   /** How many nodes sign the certificate, for a guard that requires several signatures. Default: 1. */
   signatures?: number | undefined;
-  /** The task queue of the workers that acquire, raise the barriers and release. Default: the workflow's. */
+  /** The task queue of the workers that take and release the scope. Default: the workflow's. */
   taskQueue?: string | undefined;
 }
 
@@ -36,6 +36,9 @@ type Work<T> = () => T | PromiseLike<T>;
 /**
  * Holds `scope` while `work` runs in a workflow. Each activity that `work` schedules gets the grant from
  * `currentGrant()`. Child workflows, and handlers of signals and updates, do not. Workers need `epochdPlugin`.
+ *
+ * Once an activity's retry or a later activity has begun, every guard refuses the earlier attempt. Activities that
+ * overlap do not refuse each other.
  *
  * The scope is released when `work` ends, also by a failure, a cancellation or `continueAsNew`. A terminated run
  * cannot release, so the next run with its workflow id replaces it. Other workflows wait until the TTL ends.

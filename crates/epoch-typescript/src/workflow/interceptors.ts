@@ -14,7 +14,7 @@ import {
 } from '@temporalio/workflow';
 import { UsageError } from '../errors.js';
 import { enclosing, hasOpenBlocks, releaseOpenBlocks } from './block.js';
-import { GRANTS_HEADER, isOwnActivity, RUN_RESET, type StepGrant } from './wire.js';
+import { GRANTS_HEADER, isOwnActivity, OLD_RUN, RUN_RESET } from './wire.js';
 
 let isInstalled = false;
 
@@ -74,22 +74,33 @@ function outsideBlocks<T>(handler: () => T): T {
   return enclosing.getStore() ? enclosing.run([], handler) : handler();
 }
 
-function scheduleStep<Input extends ActivityInput | LocalActivityInput>(
+async function scheduleStep<Input extends ActivityInput | LocalActivityInput>(
   input: Input,
   next: (input: Input) => Promise<unknown>,
   schedule: (type: string, args: unknown[], options: Input['options'], types: Input['typeInfo']) => Promise<unknown>,
 ): Promise<unknown> {
-  const sent = (enclosing.getStore() ?? []).flatMap((block) => (block.issued ? { block, issued: block.issued } : []));
-  if (sent.length === 0 || isOwnActivity(input.activityType)) return next(input);
-  const grants = sent.map(({ block, issued }): StepGrant => ({ scope: block.terms.scope, ...issued }));
-  const headers = { ...input.headers, [GRANTS_HEADER]: defaultPayloadConverter.toPayload(grants) };
-  return next({ ...input, headers }).catch(async (error: unknown) => {
-    // A local activity's failure may come without an `ActivityFailure` around it.
-    const cause = error instanceof ActivityFailure ? error.cause : error;
-    if (!(cause instanceof ApplicationFailure) || cause.type !== RUN_RESET) throw error;
-    for (const { block, issued } of sent) {
-      if (issued.run_id !== cause.details?.[0]) await block.reissue(issued);
-    }
+  const blocks = enclosing.getStore() ?? [];
+  if (blocks.length === 0 || isOwnActivity(input.activityType)) return next(input);
+  const sent = blocks.map((block) => ({ block, grant: block.beginStep() }));
+  const header = defaultPayloadConverter.toPayload(sent.map(({ grant }) => grant));
+  try {
+    const result = await next({ ...input, headers: { ...input.headers, [GRANTS_HEADER]: header } });
+    for (const { block, grant } of sent) block.succeedStep(grant);
+    return result;
+  } catch (error) {
+    const runId = runAfterReset(error);
+    for (const { block, grant } of sent) block.giveUpStep(grant, runId);
+    if (runId === undefined) throw error;
+    // The history goes on with an activity that this version lacks. Unlike a failure, this error is reported instead
+    // of that mismatch.
+    if (blocks.some((block) => block.isFromOldWorker)) throw new Error(OLD_RUN, { cause: error });
     return schedule(input.activityType, input.args, input.options, input.typeInfo);
-  });
+  }
+}
+
+/** If a step has failed because its workflow was reset, returns the new run's id. */
+function runAfterReset(error: unknown): string | undefined {
+  // A local activity's failure may come without an `ActivityFailure` around it.
+  const cause = error instanceof ActivityFailure ? error.cause : error;
+  return cause instanceof ApplicationFailure && cause.type === RUN_RESET ? String(cause.details?.[0]) : undefined;
 }

@@ -3,14 +3,19 @@
 
 export const ACQUIRE = 'epochd.acquire';
 export const RELEASE = 'epochd.release';
-export const REISSUE = 'epochd.reissue';
+/** An empty step. It moves the pending steps to an epoch without those that were given up. */
+export const FENCE = 'epochd.fence';
 /** The header of a step. It is a JSON list of `StepGrant`, outermost first. */
 export const GRANTS_HEADER = 'epochd-grants';
-/** The type of a step's failure if a handle comes from before the workflow's reset. Its detail is the step's run id. */
+/** The type of a step's failure if its position predates the workflow's reset. Its detail is the step's run id. */
 export const RUN_RESET = 'EpochdRunReset';
+export const OLD_RUN =
+  'a worker with epochd 0.2 has served this run, and its steps have no positions; finish or terminate such runs, ' +
+  'stop the old workers, and start a new run (upgrade step "Number the steps of a run" in the changelog of 0.3.0)';
 
+/** Whether an activity belongs to this package, and is no step. */
 export function isOwnActivity(type: string): boolean {
-  return type === ACQUIRE || type === RELEASE || type === REISSUE;
+  return type === ACQUIRE || type === RELEASE;
 }
 
 /** The argument of `ACQUIRE`. */
@@ -25,24 +30,28 @@ export interface Terms {
   signatures: number;
 }
 
-/** The argument of `REISSUE`. */
-export interface Reissue extends Terms {
-  handle: string;
-}
-
 /** The argument of `RELEASE`. The handle is null if the workflow has got none from `ACQUIRE`. */
 export interface Release {
   scope: string;
   handle: string | null;
 }
 
-/** The result of `ACQUIRE` and `REISSUE`. */
+/** The result of `ACQUIRE`. */
 export interface Issued {
-  handle: string;
-  /** The run whose activity made the handle. Workflow code cannot use its own run id, which a reset changes. */
+  /** Version 0.2 has the key `handle` instead. So a step fails if a worker of each version takes part in it. */
+  run_handle?: string;
+  /** The last run known to use the grant. Workflow code cannot use its own run id, which a reset changes. */
   run_id: string;
+}
+
+/** A step's place in its block, as `client.resume` takes it. */
+export interface Position {
+  step: number;
+  beside_from: number;
+  given_up: number[];
 }
 
 export interface StepGrant extends Issued {
   scope: string;
+  position: Position;
 }

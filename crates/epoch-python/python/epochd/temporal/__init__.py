@@ -10,6 +10,8 @@ workflow.
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Iterable
+from typing import Callable
 
 try:
     from temporalio import worker
@@ -22,7 +24,8 @@ from .._client import Client, barrier_targets
 from .._errors import UsageError
 from ._activity import ActivityInbound
 from ._attempts import attempt_of
-from ._grant_activities import Barriers, GrantActivities
+from ._grant_activities import GrantActivities
+from ._steps import BarriersOf
 from ._workflow import WorkflowInbound, workflow_grant
 
 __all__ = ["EpochdPlugin", "attempt_of", "workflow_grant"]
@@ -39,13 +42,18 @@ class EpochdPlugin(SimplePlugin):
     `client` and `barriers` are for `workflow_grant`. `client` defaults to the process's only open
     client, or else to `epochd.connect()`; a process pool always uses that default. `barriers` are
     the resources that the workflows write to, as for `Client.grant`, or a function that returns
-    them for a scope.
+    them for a scope. Each activity of a block raises them, and the client's, before it runs.
     """
 
-    def __init__(self, *, client: Client | None = None, barriers: Barriers | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        client: Client | None = None,
+        barriers: Iterable[object] | Callable[[str], Iterable[object]] | None = None,
+    ) -> None:
         super().__init__(
             "epochd",
-            interceptors=[_Interceptor()],
+            interceptors=[_Interceptor(self._barriers_of)],
             workflow_runner=_passed_through,
             # Otherwise only the workflow task would fail, and the run's caller would wait forever.
             workflow_failure_exception_types=[UsageError],
@@ -59,20 +67,28 @@ class EpochdPlugin(SimplePlugin):
         config = super().configure_worker(config)
         # If both the client and the worker have a plugin, the worker's comes last, and wins.
         others = [each for each in config["interceptors"] if not isinstance(each, _Interceptor)]
-        config["interceptors"] = [*others, _Interceptor(config, self._client)]
+        config["interceptors"] = [*others, _Interceptor(self._barriers_of, config, self._client)]
         activities = [each for each in config["activities"] if not GrantActivities.includes(each)]
         # A worker without activities must not begin to poll for them: it would fail those that
         # belong to the task queue's other workers.
         if activities or self._barriers is not None:
-            own = GrantActivities(self._client, self._barriers or ())
-            config["activities"] = [*activities, own.acquire, own.reissue, own.release]
+            own = GrantActivities(self._client, self._barriers_of)
+            config["activities"] = [*activities, own.acquire, own.fence, own.release]
         return config
+
+    def _barriers_of(self, scope: str) -> list[object] | None:
+        barriers = self._barriers(scope) if callable(self._barriers) else self._barriers
+        return None if barriers is None else barrier_targets(barriers)
 
 
 class _Interceptor(worker.Interceptor):
     def __init__(
-        self, config: worker.WorkerConfig | None = None, client: Client | None = None
+        self,
+        barriers_of: BarriersOf,
+        config: worker.WorkerConfig | None = None,
+        client: Client | None = None,
     ) -> None:
+        self._barriers_of = barriers_of
         self._config = config
         self._client = client
 
@@ -80,7 +96,8 @@ class _Interceptor(worker.Interceptor):
         self, next: worker.ActivityInboundInterceptor
     ) -> worker.ActivityInboundInterceptor:
         # The SDK gives `activity.client()` only to async activities, so use the worker's client.
-        return ActivityInbound(next, self._config["client"] if self._config else None, self._client)
+        temporal = self._config["client"] if self._config else None
+        return ActivityInbound(next, temporal, self._client, self._barriers_of)
 
     def workflow_interceptor_class(
         self, input: worker.WorkflowInterceptorClassInput

@@ -6,6 +6,7 @@ an attempt that Temporal no longer waits for reports nothing, whatever it return
 
 from __future__ import annotations
 
+import functools
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -22,7 +23,7 @@ from .._errors import GrantLost
 from ._attempts import attempt_of
 from ._limit import ActivityLimit
 from ._server import is_awaited
-from ._steps import is_in_process_pool, run_step, wrapped
+from ._steps import BarriersOf, is_in_process_pool, run_step, wrapped
 from ._wire import OWN_ACTIVITIES
 
 
@@ -32,17 +33,18 @@ class ActivityInbound(worker.ActivityInboundInterceptor):
         next: worker.ActivityInboundInterceptor,
         temporal: TemporalClient | None,
         client: Client | None,
+        barriers_of: BarriersOf,
     ) -> None:
         super().__init__(next)
         self._temporal = temporal
-        self._client = client
+        self._run_step = functools.partial(run_step, client=client, barriers_of=barriers_of)
 
     async def execute_activity(self, input: worker.ExecuteActivityInput) -> Any:
         info = activity.info()
         named = attempt_of(info)
         if named is None or info.activity_type in OWN_ACTIVITIES:
             with _loss_as_cancellation():
-                return await run_step(self.next, input, self._client)
+                return await self._run_step(self.next, input)
         limit = ActivityLimit(info)
         attempt = Attempt(*named, limit)
         try:
@@ -60,7 +62,7 @@ class ActivityInbound(worker.ActivityInboundInterceptor):
         limit.bind()
         try:
             with attempt.applied(), _abandoning_grants(attempt):
-                return await run_step(self.next, input, self._client)
+                return await self._run_step(self.next, input)
         finally:
             await attempt.ask_async()
 
@@ -68,7 +70,7 @@ class ActivityInbound(worker.ActivityInboundInterceptor):
         self, attempt: Attempt, limit: ActivityLimit, input: worker.ExecuteActivityInput
     ) -> Any:
         try:
-            return await run_step(_InChild(self.next, attempt, limit), input, self._client)
+            return await self._run_step(_InChild(self.next, attempt, limit), input)
         except _ChildOutcome as outcome:
             attempt.replaced_by, attempt.doubt, attempt.given_up, result, error = outcome.args
         if error is not None:

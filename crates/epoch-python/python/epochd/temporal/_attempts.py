@@ -49,17 +49,6 @@ def attempt_of_run(info: activity.Info, scope: str) -> tuple[str, int]:
     return task, _number(info, since_ms=0)
 
 
-def request_id_of_run(info: activity.Info) -> int:
-    """Returns the request id with which a run reissues a grant.
-
-    All attempts send one id, so a late one takes no further epoch. The activity's scheduled time
-    would not do: a reset copies it, and the new run would get the old run's epoch.
-    """
-    digest = hashlib.sha256((info.workflow_run_id or "").encode()).hexdigest()
-    # The leading 1 keeps the id above those of the session's acquires.
-    return int(f"1{digest[:12]}", 16)
-
-
 def unix_ms(moment: datetime) -> int:
     return (moment - _UNIX_EPOCH) // timedelta(milliseconds=1)
 

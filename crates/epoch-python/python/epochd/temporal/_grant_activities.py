@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterable
-from typing import Any, Callable, Union
+from typing import Any
 
 from temporalio import activity
 from temporalio.client import AsyncActivityCancelledError, AsyncActivityHandle
@@ -16,21 +15,18 @@ from temporalio.service import RPCError, RPCStatusCode
 from .._calls import log
 from .._client import Client, ambient_client
 from .._errors import AttemptReplaced, ScopeHeld, UsageError
-from ._attempts import attempt_of_run, request_id_of_run
-from ._steps import final_if_lost
+from ._attempts import attempt_of_run
+from ._steps import BarriersOf
 from ._wire import (
     ACQUIRE,
+    FENCE,
     HEARTBEAT_SECONDS,
-    REISSUE,
     RELEASE,
     WAIT_SECONDS_MAX,
     GrantRequest,
-    ReissueRequest,
     ReleaseRequest,
     RunGrant,
 )
-
-Barriers = Union[Iterable[object], Callable[[str], Iterable[object]]]
 
 
 class GrantActivities:
@@ -40,9 +36,9 @@ class GrantActivities:
     pydantic's converter refuses a `typing.TypedDict`.
     """
 
-    def __init__(self, client: Client | None, barriers: Barriers) -> None:
+    def __init__(self, client: Client | None, barriers_of: BarriersOf) -> None:
         self._client = client
-        self._barriers = barriers
+        self._barriers_of = barriers_of
         #: The running waits. The event loop references its tasks only weakly.
         self._waits: set[asyncio.Task[None]] = set()
 
@@ -61,18 +57,9 @@ class GrantActivities:
         wait.add_done_callback(self._waits.discard)
         activity.raise_complete_async()
 
-    @activity.defn(name=REISSUE)
-    async def reissue(self, argument: Any) -> Any:
-        """Moves a grant that a reset has copied to the next epoch, which fences the old run."""
-        request: ReissueRequest = argument
-        client, info = self._client or ambient_client(), activity.info()
-        request_id = request_id_of_run(info)
-        with final_if_lost():
-            handle = await client._reissue(
-                request["handle"], request_id, request["lock_delay_ms"], request["metadata"]
-            )
-            async with client.resume(handle, barriers=self._barriers_of(request["scope"])):
-                return RunGrant(handle=handle, run_id=info.workflow_run_id or "")
+    @activity.defn(name=FENCE)
+    async def fence(self) -> None:
+        """Has nothing left to do: as for each step, the plugin resumes and raises the barriers."""
 
     @activity.defn(name=RELEASE)
     async def release(self, argument: Any) -> None:
@@ -139,10 +126,7 @@ class GrantActivities:
             # A run that was terminated during the wait would block the scope for a whole TTL.
             if not await _is_wanted(pending):
                 raise ApplicationError("the workflow no longer waits for the scope")
-            return RunGrant(handle=grant.detach(), run_id=info.workflow_run_id or "")
-
-    def _barriers_of(self, scope: str) -> Iterable[object]:
-        return self._barriers(scope) if callable(self._barriers) else self._barriers
+            return RunGrant(run_handle=grant.detach(), run_id=info.workflow_run_id or "")
 
 
 def _pending_activity() -> AsyncActivityHandle:

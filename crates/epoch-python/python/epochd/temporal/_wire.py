@@ -13,9 +13,11 @@ from typing import TypedDict
 from temporalio.api.common.v1 import Payload
 
 ACQUIRE = "epochd.acquire"
-REISSUE = "epochd.reissue"
 RELEASE = "epochd.release"
-OWN_ACTIVITIES = (ACQUIRE, REISSUE, RELEASE)
+#: An empty step. It moves the pending steps to an epoch without those that were given up.
+FENCE = "epochd.fence"
+#: The activities that are no steps.
+OWN_ACTIVITIES = (ACQUIRE, RELEASE)
 #: The type of the error with which a step refuses a grant from another run of its workflow. The
 #: error's only detail is the step's run id.
 RUN_RESET = "EpochdRunReset"
@@ -25,6 +27,12 @@ HEARTBEAT_SECONDS = 5
 HEARTBEATS_MISSED_MAX = 4
 #: The longest wait that the cluster accepts.
 WAIT_SECONDS_MAX = 24 * 3600
+
+OLD_RUN = (
+    "a worker with epochd 0.2 has served this run, and its steps have no positions; finish or "
+    "terminate such runs, stop the old workers, and start a new run "
+    '(upgrade step "Number the steps of a run" in the changelog of 0.3.0)'
+)
 
 _HEADER = "epochd-grants"
 
@@ -41,26 +49,34 @@ class GrantRequest(TypedDict):
     signatures: int
 
 
-class ReissueRequest(GrantRequest):
-    handle: str
-
-
 class ReleaseRequest(TypedDict):
     scope: str
     handle: str | None
 
 
 class RunGrant(TypedDict):
-    """The result of `ACQUIRE` and `REISSUE`. `run_id` is the run that has made the handle."""
+    """The result of `ACQUIRE`. `run_id` is Temporal's, of the last run known to use the grant.
 
-    handle: str
+    Version 0.2 has the key `handle`. So a step fails if a worker of each version takes part in it.
+    """
+
+    run_handle: str
     run_id: str
+
+
+class Position(TypedDict):
+    """A step's place in its block, as `Client.resume` takes it."""
+
+    step: int
+    beside_from: int
+    given_up: list[int]
 
 
 class StepGrant(RunGrant):
     """A grant in the header of a step."""
 
     scope: str
+    position: Position
 
 
 def with_grants(headers: Mapping[str, Payload], grants: Sequence[StepGrant]) -> dict[str, Payload]:

@@ -21,12 +21,14 @@ from temporalio.exceptions import ActivityError, ApplicationError
 from .. import _settings
 from .._errors import UsageError
 from .._settings import Duration, seconds
+from ._positions import Positions
 from ._wire import (
     ACQUIRE,
+    FENCE,
     HEARTBEAT_SECONDS,
     HEARTBEATS_MISSED_MAX,
+    OLD_RUN,
     OWN_ACTIVITIES,
-    REISSUE,
     RELEASE,
     RUN_RESET,
     WAIT_SECONDS_MAX,
@@ -40,7 +42,7 @@ Input = TypeVar("Input", worker.StartActivityInput, worker.StartLocalActivityInp
 
 #: The retries of this module's activities. The short back-off keeps a run within its TTL.
 _RETRIES = RetryPolicy(maximum_interval=timedelta(seconds=10))
-#: How long one attempt to release or reissue may take. It exceeds the client's default deadline.
+#: How long one attempt to release or to fence may take. It exceeds the client's default deadline.
 _CALL_TIME = timedelta(seconds=20)
 
 _run: ContextVar[WorkflowInbound | None] = ContextVar("epochd.run", default=None)
@@ -62,9 +64,12 @@ def workflow_grant(
     """Holds `scope` for an `async with` block of workflow code.
 
     Each activity that the block starts gets the grant from `epochd.current_grant()`. Child
-    workflows do not. The grant is renewed only while such an activity runs, so `ttl` is the longest
-    pause between two of them. The scope is released however the block ends. If the run is
-    terminated, the next run of its workflow id replaces it, and other workflows wait for the TTL.
+    workflows do not. Once an activity's retry or a later activity has begun, every guard refuses
+    the earlier attempt. Activities that overlap do not refuse each other.
+
+    The grant is renewed only while an activity runs, so `ttl` is the longest pause between two of
+    them. The scope is released however the block ends. If the run is terminated, the next run of
+    its workflow id replaces it, and other workflows wait for the TTL.
 
     If another workflow holds the scope, the block waits, by default without a limit. After `wait`,
     it raises an `ActivityError` whose cause has the type `ScopeHeld`. Once the grant is lost, each
@@ -92,8 +97,9 @@ class _Block:
         self._scope = request["scope"]
         self._was_entered = False
         self._releasing: asyncio.Task[None] | None = None
-        self._reissuing = asyncio.Lock()
-        self.grant: RunGrant | None = None
+        self._fencing: asyncio.Task[None] | None = None
+        self._positions = Positions()
+        self._grant: RunGrant | None = None
 
     async def __aenter__(self) -> None:
         self._owner = self._begin()
@@ -105,7 +111,7 @@ class _Block:
             await _never()
         self._owner.open_blocks.append(self)
         try:
-            self.grant = await workflow.execute_activity(
+            self._grant = await workflow.execute_activity(
                 ACQUIRE,
                 self._request,
                 task_queue=self._task_queue,
@@ -126,22 +132,45 @@ class _Block:
             _blocks.set(tuple(block for block in _blocks.get() if block is not self))
             await self._release(error)
 
-    def for_step(self) -> StepGrant:
-        assert self.grant is not None
-        return StepGrant(scope=self._scope, **self.grant)
+    def begin_step(self) -> StepGrant:
+        assert self._grant is not None
+        position = self._positions.begin(workflow.time_ns() // 1_000_000)
+        return StepGrant(scope=self._scope, position=position, **self._grant)
 
-    async def follow_reset(self, sent: StepGrant, run_id: str) -> None:
-        """Moves the grant to the next epoch, unless another step has already had that done."""
-        async with self._reissuing:
-            if sent == self.for_step() and sent["run_id"] != run_id:
-                self.grant = await workflow.execute_activity(
-                    REISSUE,
-                    {**self._request, "handle": sent["handle"]},
+    def end_step(self, sent: StepGrant, error: BaseException | None) -> None:
+        assert self._grant is not None
+        if error is None:
+            self._positions.succeed(sent["position"])
+            return
+        self._positions.give_up(sent["position"])
+        run_id = _run_after_reset(error)
+        if run_id and run_id != self._grant["run_id"]:
+            self._grant["run_id"] = run_id
+            self._positions.reset()
+        if self._needs_fence() and self._fencing is None:
+            self._fencing = asyncio.create_task(self._fence())
+
+    @property
+    def is_from_old_worker(self) -> bool:
+        return self._grant is not None and "run_handle" not in self._grant
+
+    def _needs_fence(self) -> bool:
+        return self._positions.needs_fence and not self._releasing and not self.is_from_old_worker
+
+    async def _fence(self) -> None:
+        """Runs empty steps, because the next real step may be far off."""
+        _blocks.set((self,))
+        # An empty step fails only for a cause that the block's other steps report too.
+        with suppress(ActivityError):
+            while self._needs_fence():
+                await workflow.execute_activity(
+                    FENCE,
                     task_queue=self._task_queue,
                     start_to_close_timeout=_CALL_TIME,
                     retry_policy=_RETRIES,
                     summary=self._scope,
                 )
+        self._fencing = None
 
     def _begin(self) -> WorkflowInbound:
         run = _run.get()
@@ -171,9 +200,10 @@ class _Block:
     def start_release(self) -> asyncio.Task[None]:
         """Schedules the release, unless that was done before."""
         if self._releasing is None:
+            handle = self._grant.get("run_handle") if self._grant else None
             release = workflow.start_activity(
                 RELEASE,
-                {"scope": self._scope, "handle": self.grant["handle"] if self.grant else None},
+                {"scope": self._scope, "handle": handle},
                 task_queue=self._task_queue,
                 start_to_close_timeout=_CALL_TIME,
                 # After a TTL, the scope is free without a release.
@@ -268,30 +298,51 @@ def _start_step(
     if not blocks or input.activity in OWN_ACTIVITIES:
         return start(input)
 
-    def send() -> tuple[list[StepGrant], workflow.ActivityHandle[Any]]:
-        grants = [block.for_step() for block in blocks]
-        return grants, start(dataclasses.replace(input, headers=with_grants(input.headers, grants)))
+    def send() -> workflow.ActivityHandle[Any]:
+        grants = [block.begin_step() for block in blocks]
 
-    async def result(grants: list[StepGrant], step: workflow.ActivityHandle[Any]) -> Any:
+        def end(error: BaseException | None) -> None:
+            for block, sent in zip(blocks, grants):
+                block.end_step(sent, error)
+
+        try:
+            step = start(dataclasses.replace(input, headers=with_grants(input.headers, grants)))
+        except Exception as error:
+            end(error)
+            raise
+        # This callback comes first, so the blocks learn of the end before the workflow's code does.
+        step.add_done_callback(
+            lambda _: end(asyncio.CancelledError() if step.cancelled() else step.exception())
+        )
+        return step
+
+    async def result(step: workflow.ActivityHandle[Any]) -> Any:
         while True:
             try:
                 return await step
             except (ActivityError, ApplicationError) as error:
-                # A local activity's failure comes without an `ActivityError` around it.
-                cause = error.cause if isinstance(error, ActivityError) else error
-                if not isinstance(cause, ApplicationError) or cause.type != RUN_RESET:
+                if _run_after_reset(error) is None:
                     raise
-                (run_id,) = cause.details
-            for block, sent in zip(blocks, grants):
-                await block.follow_reset(sent, run_id)
-            grants, step = send()
+            if any(block.is_from_old_worker for block in blocks):
+                # The history goes on with an activity that this version lacks. Unlike a failure,
+                # this error is reported instead of that mismatch.
+                raise RuntimeError(OLD_RUN)
+            step = send()
 
-    grants, first = send()
-    task = asyncio.create_task(result(grants, first))
+    first = send()
+    task = asyncio.create_task(result(first))
     # A task that is cancelled before it has run cannot pass the cancellation on itself.
     task.add_done_callback(lambda _: task.cancelled() and not first.done() and first.cancel())
     # An activity's handle is a task without further members.
     return cast("workflow.ActivityHandle[Any]", task)
+
+
+def _run_after_reset(error: BaseException) -> str | None:
+    """If a step has failed because its workflow was reset, returns the new run's id."""
+    # A local activity's failure comes without an `ActivityError` around it.
+    cause = error.cause if isinstance(error, ActivityError) else error
+    is_reset = isinstance(cause, ApplicationError) and cause.type == RUN_RESET
+    return str(cast(ApplicationError, cause).details[0]) if is_reset else None
 
 
 def _ends_run(error: BaseException) -> bool:
