@@ -34,7 +34,7 @@
 //! | A user's own resource | The verifier and the fencing rule (`_verifier.py`). |
 //! | Records | Reading, listing and writing them (`_records.py`). |
 //! | Objects | A bucket or folder (`_objects/store.py`), a holder's objects (`_objects/granted.py`), and their content (`_objects/transfer.py`). |
-//! | Gateways | HTTP (`_gateway/http.py`, `_gateway/http_clients.py`), MCP (`_gateway/mcp.py`, `_gateway/tools.py`), and one file for each agent framework, such as `_gateway/langchain.py`. `_guesses.py` guesses which tool call is a retry. |
+//! | Gateways | HTTP (`_gateway/http.py`, `_gateway/http_clients.py`), MCP (`_gateway/mcp.py`, `_gateway/tools.py`), and one file for each agent framework, such as `_gateway/langchain.py`. |
 //! | Job systems | A task's attempt, and the block that sets it (`_attempt.py`). |
 //! | Temporal's activities | The plugin (`temporal/__init__.py`), an activity's attempt and its report (`temporal/_activity.py`), its number (`temporal/_attempts.py`), its deadline (`temporal/_limit.py`), and whether the server waits for it (`temporal/_server.py`). |
 //! | Temporal's workflows | The block in workflow code (`temporal/_workflow.py`), its activities (`temporal/_grant_activities.py`), the steps under it (`temporal/_steps.py`), and what they exchange (`temporal/_wire.py`). |

@@ -52,13 +52,6 @@ export function implicitGrant(scope: string | undefined, form: string, replaceme
   return grant;
 }
 
-/** Calls `currentLease`, and warns as `implicitGrant` does. */
-export function implicitLease(scopePrefix: string, form: string, replacement: string): Lease | undefined {
-  const lease = currentLease(scopePrefix);
-  if (lease && mayBeAnotherJob(blocks.getStore() ?? [])) warnOnce(form, replacement);
-  return lease;
-}
-
 /** Finds the grant that `currentGrant` would return, but never throws or warns. */
 export function findGrant(scope?: string): Grant | undefined {
   return blocks.getStore()?.find((grant) => scope === undefined || grant.scope === scope);

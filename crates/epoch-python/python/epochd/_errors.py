@@ -244,6 +244,11 @@ _BY_REASON: dict[str | None, type[Error]] = {
 }
 
 
+def upgrade_step(title: str) -> str:
+    """Returns the closing words of an error for a program that was written for an older release."""
+    return f'(upgrade step "{title}" in the changelog of 0.3.0)'
+
+
 def from_json(text: str) -> Error:
     """Builds the exception for a JSON error from the native module or the PostgreSQL guard."""
     detail = json.loads(text)

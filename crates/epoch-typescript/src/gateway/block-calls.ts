@@ -9,6 +9,12 @@ export class BlockCalls {
    * refuses the block's writes.
    */
   failure: EpochError | undefined;
-  /** The names of the tools whose calls have no answer yet, keyed by intent id. */
-  readonly unanswered = new Map<unknown, string>();
+  /** The digests of the calls that got no answer. */
+  readonly unanswered = new Set<string>();
+  /** The digests of the calls that have started an MCP task whose result is not fetched yet, by the task's id. */
+  readonly delegated = new Map<unknown, string>();
+  /** The names of the tools whose answers a step needs before it may succeed, by digest. */
+  readonly awaited = new Map<string, string>();
+  /** The digests of the calls that a gateway has reported as done under the step's name. */
+  readonly doneAsStep = new Set<string>();
 }

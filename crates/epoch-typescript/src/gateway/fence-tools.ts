@@ -1,68 +1,46 @@
-// Chooses the grant for an MCP client's calls: either an explicit grant, or the grant of the async context.
+// Binds an MCP client to a grant.
 
-import { implicitLease, leaseOf } from '../current.js';
-import { UsageError } from '../errors.js';
+import { findGrant, leaseOf } from '../current.js';
 import type { Grant } from '../grant.js';
-import { type BarrierTarget, type Lease, RAISE_BARRIER } from '../lease.js';
+import { isStepGrant } from '../overlap.js';
 import { checkOptions } from '../values.js';
-import { type FenceOptions, type FenceSettings, settingsOf } from './call.js';
 import { ToolFence } from './mcp.js';
-import { clientView, type McpClient, type SdkClient, sdkOf } from './sdks.js';
+import { clientView, type McpClient } from './sdks.js';
+import { refuseOptions, unbound } from './unbound.js';
 
-// These symbols are registered, so that every copy of the package recognises a fenced client.
-const SETTINGS = Symbol.for('epochd.fenceTools');
-const FENCE = Symbol.for('epochd.toolFence.1');
-
-type Marked = SdkClient & { [SETTINGS]?: string; [FENCE]?: ToolFence };
-
-export interface FenceToolsOptions extends FenceOptions {
-  /** The grant that each call of the returned client carries, wherever the call is made. */
-  grant?: Grant;
+export interface FenceToolsOptions {
+  /** The grant that each call of the view carries, wherever the call is made. */
+  grant: Grant;
 }
 
 /**
- * Fences the client of one MCP server that is behind `epoch-gateway`.
+ * Returns a view of the client of one MCP server that is behind `epoch-gateway`. The view shares the client's
+ * connection, and the client and its other views are unchanged.
  *
- * With `grant`, the result is a view that shares the client's connection, and the client and its other views
- * are unchanged. Without `grant`, the client itself is changed and returned, and its calls carry the grant of
- * the async context. Once the client is connected, either result can be listed in `barriers`.
+ * A tool call throws for a loss, a call in doubt, and a write that lacks a name. In a step, it also throws
+ * `CallInFlight` or `NotForwarded`. Other refusals reach the model as the tool's error.
  *
- * A tool call throws `GrantLost` or `CallInDoubt`. Under a resumed grant, it also throws `CallInFlight` or
- * `NotForwarded`. Other refusals reach the model as the tool's error.
+ * Only in an activity of `withWorkflowGrant` may `options` be omitted. The view then serves that activity alone, and
+ * `client` itself calls no more tools.
  */
-export function fenceTools<C extends McpClient>(client: C, options: FenceToolsOptions = {}): C & BarrierTarget {
-  checkOptions('fenceTools', options, ['grant', 'scopePrefix', 'barrierWait']);
-  const settings = settingsOf(options);
-  const sdk = sdkOf(client);
-  // Check whether the property exists, not its value. If `grant` is undefined by mistake, the call must throw
-  // instead of falling back to the async context.
-  const fenced = 'grant' in options ? bound(sdk, leaseOf(options.grant), settings) : implicit(sdk, settings);
-  return fenced as unknown as C & BarrierTarget;
+export function fenceTools<C extends McpClient>(client: C, options?: FenceToolsOptions): C {
+  refuseOptions('fenceTools', options, ['scopePrefix', 'barrierWait']);
+  checkOptions('fenceTools', options ?? {}, ['grant']);
+  const fence = ToolFence.of(client);
+  // If `grant` is undefined by mistake, the call must throw instead of falling back to the async context.
+  if (!options || !('grant' in options)) return activityView(fence) as unknown as C;
+  const lease = leaseOf(options.grant);
+  return clientView(fence.client, fence.methods(() => lease)) as unknown as C;
 }
 
-function bound(client: Marked, lease: Lease, settings: FenceSettings): SdkClient {
-  if (settings.scopePrefix) throw new UsageError('`grant` and `scopePrefix` both choose the grant; give only `grant`');
-  if (client[SETTINGS] !== undefined && !client[FENCE]) {
-    throw new UsageError('another version of epochd has fenced this client; use one version, or another client');
-  }
-  const fence = (client[FENCE] ??= new ToolFence(client));
-  return clientView(fence.client, fencedMembers(fence, settings, () => lease));
-}
-
-function implicit(client: Marked, settings: FenceSettings): SdkClient {
-  if (client[SETTINGS] === JSON.stringify(settings)) return client;
-  if (client[SETTINGS] !== undefined) {
-    throw new UsageError('this client is fenced with other options; use another client for these');
-  }
-  const fence = (client[FENCE] ??= new ToolFence(client));
-  const choose = () => implicitLease(settings.scopePrefix, 'fenceTools(client)', 'fenceTools(client, { grant })');
-  return Object.assign(client, fencedMembers(fence, settings, choose));
-}
-
-function fencedMembers(fence: ToolFence, settings: FenceSettings, choose: () => Lease | undefined): object {
-  return {
-    ...fence.methods(choose),
-    [RAISE_BARRIER]: (lease: Lease) => fence.raiseBarrier(lease, settings.barrierWaitMs),
-    [SETTINGS]: JSON.stringify(settings),
+function activityView(fence: ToolFence): object {
+  const grant = findGrant();
+  if (!grant || !isStepGrant(grant)) throw unbound('outside a Temporal activity, fenceTools needs a grant');
+  const refuse = () => {
+    throw unbound("this tool call does not come from the activity that made the client's view, so its job is unknown");
   };
+  // Without this, a program that ignores the view would call tools without a certificate, and only its model would
+  // learn of the refusal.
+  Object.assign(fence.client, fence.methods(refuse));
+  return clientView(fence.client, fence.methods(() => (findGrant() === grant ? leaseOf(grant) : refuse())));
 }

@@ -1,16 +1,12 @@
-// Sends one request to a gateway, repeats it when necessary, and follows its redirects.
+// Sends one request to a gateway, and follows its redirects.
 //
 // `fetch` copies unknown headers into a redirect, even to another origin. So this module follows redirects
 // itself, by the rules of the Fetch standard. Each hop gets fresh credentials, or none if it leaves the
 // gateway.
 
-import { nowMs, pause } from '../clock.js';
-import { CallInFlight } from '../errors.js';
 import type { Lease } from '../lease.js';
-import { PAUSE_MS, refused, WAIT_MS } from './call.js';
-import { warnOfFailure, warnOfGuess } from './replay-warnings.js';
-import { type Hop, sendWithIntent } from './request-intents.js';
-import { HAS_GRANT, headersFor, parseUrl, refusalOf, startOfBody } from './wire.js';
+import { type Hop, sendHop } from './hop.js';
+import { parseUrl, startOfBody } from './wire.js';
 
 const REDIRECTS_MAX = 20;
 const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
@@ -18,7 +14,7 @@ const BODY_HEADER = /^content-(encoding|language|length|location|type)$/;
 const ORIGIN_HEADER = /^(authorization|cookie|host|proxy-authorization|epoch-.*)$/;
 
 export async function fetchUnder(
-  lease: Lease | undefined,
+  lease: Lease,
   send: typeof fetch,
   input: string | URL | Request,
   init: RequestInit | undefined,
@@ -34,8 +30,7 @@ export async function fetchUnder(
     // Once a redirect leaves the gateway, let `send` follow all further redirects without credentials. Otherwise
     // another site could redirect back to the gateway, and its request would carry the grant.
     if (url.origin !== origin) return redirected(await send(url.href, without(ORIGIN_HEADER, hop)));
-    const response = withLocation(await sendWithIntent(lease, url, hop, (keyed) => sendHop(lease, send, url, keyed)));
-    warnIfReplayed(lease, `a ${hop.method} to ${origin}`, response);
+    const response = withLocation(await sendHop(lease, send, url, hop));
     const { status } = response;
     const location = response.headers.get('location');
     if (location === null || !REDIRECT_STATUSES.includes(status) || request.redirect === 'manual') {
@@ -58,30 +53,6 @@ async function bodyOf(request: Request, signal: AbortSignal | null | undefined):
   if (!request.body) return undefined;
   const body = signal ? request.body.pipeThrough(new TransformStream(), { signal }) : request.body;
   return new Response(body).blob();
-}
-
-async function sendHop(lease: Lease | undefined, send: typeof fetch, url: URL, hop: Hop): Promise<Response> {
-  const deadline = nowMs() + ('idempotency-key' in hop.headers ? WAIT_MS : 0);
-  for (;;) {
-    hop.signal?.throwIfAborted();
-    const headers = { ...hop.headers, ...headersFor(lease, hop.method, url) };
-    const init = { ...hop, headers, redirect: 'manual' as const, [HAS_GRANT]: lease !== undefined };
-    const response = await send(url.href, init);
-    const refusal = await refusalOf(url.origin, response);
-    if (!refusal) return response;
-    const error = refused(lease, refusal);
-    // Retry `CallInFlight` here. An SDK does not know that error, and would give up although a retry is safe.
-    if (!(error instanceof CallInFlight) || nowMs() >= deadline) throw error;
-    await pause(PAUSE_MS);
-  }
-}
-
-function warnIfReplayed(lease: Lease | undefined, call: string, { headers }: Response): void {
-  if (!headers.has('idempotent-replayed')) return;
-  // Recognise a replayed failure by the header `epoch-detail`. The header `epoch-outcome` is not enough, because
-  // the gateway also sets it on an error that the upstream API itself replayed.
-  if (headers.has('epoch-detail')) warnOfFailure(lease, call, headers.get('epoch-detail'));
-  else if (headers.has('epoch-guessed')) warnOfGuess(lease, call);
 }
 
 function without(names: RegExp, hop: Hop): Hop {

@@ -1,19 +1,22 @@
 // The client of a gateway that serves HTTP, including its barrier.
 
 import { after } from '../clock.js';
-import { implicitLease, leaseOf } from '../current.js';
+import { leaseOf } from '../current.js';
 import { type EpochError, UsageError } from '../errors.js';
 import type { Grant } from '../grant.js';
 import { type BarrierTarget, type Lease, RAISE_BARRIER } from '../lease.js';
-import { checkOptions, text } from '../values.js';
-import { type FenceOptions, type FenceSettings, membersOf, repeatBarrier, settingsOf, unreachable } from './call.js';
+import { checkOptions, type Duration, durationMs, text } from '../values.js';
 import { fetchUnder } from './fetch.js';
-import { HAS_GRANT, headersFor, jsonObject, parseUrl, refusalOf, startOfBody } from './wire.js';
+import { BarrierTries, type Tries, unreachable, WAIT_MS } from './tries.js';
+import { refuseOptions, unbound } from './unbound.js';
+import { headersFor, jsonObject, membersOf, parseUrl, refusalOf, startOfBody } from './wire.js';
 
 /** The codes with which Node refuses a server's TLS certificate. */
 const UNTRUSTED = /CERT|^UNABLE_TO_VERIFY/;
 
-export interface GatewayOptions extends FenceOptions {
+export interface GatewayOptions {
+  /** How long a barrier is repeated while a call is in flight or the gateway cannot serve. Default: 65 s. */
+  barrierWait?: Duration;
   /** Sends requests and barriers. Default: the global `fetch`. */
   fetch?: typeof fetch;
 }
@@ -35,20 +38,20 @@ export class Gateway implements BarrierTarget {
   /** The URL without a final slash, for an SDK's base URL. */
   readonly url: string;
   readonly #origin: string;
-  readonly #settings: FenceSettings;
+  readonly #barrierWaitMs: number;
   readonly #send: typeof fetch;
 
   /** All requests to the scheme, host and port of `url` are fenced. */
   constructor(url: string | URL, options: GatewayOptions = {}) {
-    checkOptions('Gateway', options, ['scopePrefix', 'barrierWait', 'fetch']);
+    refuseOptions('Gateway', options, ['scopePrefix']);
+    checkOptions('Gateway', options, ['barrierWait', 'fetch']);
     this.url = text('url', url instanceof URL ? url.href : url).trim().replace(/\/$/, '');
     const origin = parseUrl(this.url)?.origin;
     if (!origin) {
       throw new UsageError(`${JSON.stringify(url)} is no gateway's URL; write it as in http://127.0.0.1:7680`);
     }
     this.#origin = origin;
-    this.#settings = settingsOf(options);
-    // Capture the global `fetch` here, so that a program can later replace it with `this.fetch`.
+    this.#barrierWaitMs = durationMs('barrierWait', options.barrierWait ?? WAIT_MS);
     this.#send = options.fetch ?? fetch;
     if (typeof this.#send !== 'function') throw new UsageError('the option fetch must be a function, as the global is');
   }
@@ -56,43 +59,38 @@ export class Gateway implements BarrierTarget {
   /** Returns a view whose requests carry `grant`, wherever they are made. After the grant ends, only reads pass. */
   bind(grant: Grant): BoundGateway {
     const lease = leaseOf(grant);
-    return { url: this.url, fetch: this.#fetchWith(() => lease) };
-  }
-
-  /**
-   * Works like `bind(grant).fetch`, but with the grant of the async context. Behind a shared queue, that can
-   * be another job's grant.
-   */
-  readonly fetch = this.#fetchWith(() =>
-    implicitLease(this.#settings.scopePrefix, 'gateway.fetch', 'gateway.bind(grant).fetch'),
-  );
-
-  #fetchWith(choose: () => Lease | undefined): BoundGateway['fetch'] {
-    return async (input, init) => {
-      const send = this.#send;
-      const target = typeof input === 'string' && /^\/(?!\/)/.test(input) ? this.url + input : input;
-      const url = parseUrl(typeof target === 'object' && 'url' in target ? target.url : String(target));
-      if (url?.origin !== this.#origin || Reflect.get(init ?? {}, HAS_GRANT)) return send(target, init);
-      return fetchUnder(choose(), send, target, init);
+    const send = this.#send;
+    return {
+      url: this.url,
+      fetch: async (input, init) => {
+        const target = typeof input === 'string' && /^\/(?!\/)/.test(input) ? this.url + input : input;
+        const url = parseUrl(typeof target === 'object' && 'url' in target ? target.url : String(target));
+        return url?.origin === this.#origin ? fetchUnder(lease, send, target, init) : send(target, init);
+      },
     };
   }
 
-  [RAISE_BARRIER](lease: Lease): Promise<void> {
-    return repeatBarrier(lease, this.#settings.barrierWaitMs, (timeoutMs) => this.#sendBarrier(lease, timeoutMs));
+  /** @internal */
+  get fetch(): never {
+    throw unbound("behind a shared queue, gateway.fetch would send another job's grant");
   }
 
-  async #sendBarrier(lease: Lease, timeoutMs: number): Promise<EpochError | undefined> {
+  [RAISE_BARRIER](lease: Lease): Promise<void> {
+    const tries = new BarrierTries(lease, this.#barrierWaitMs);
+    return tries.repeat((timeoutMs) => this.#sendBarrier(tries, timeoutMs));
+  }
+
+  async #sendBarrier(tries: Tries, timeoutMs: number): Promise<EpochError | undefined> {
     const send = this.#send;
     const url = new URL(this.url);
     // Append to the URL's path, because a proxy may serve a different gateway at its root.
     url.pathname = url.pathname.replace(/\/*$/, '/.epoch/barrier');
-    const headers = headersFor(lease, 'POST', url);
+    const headers = headersFor(tries, 'POST', url);
     let response, receipt;
     const timeout = new AbortController();
     const cancelTimer = after(timeoutMs, () => timeout.abort(new Error('no answer in time')));
     try {
-      const init = { method: 'POST', headers, redirect: 'manual' as const, signal: timeout.signal, [HAS_GRANT]: true };
-      response = await send(url.href, init);
+      response = await send(url.href, { method: 'POST', headers, redirect: 'manual', signal: timeout.signal });
       const refusal = await refusalOf(this.#origin, response);
       if (refusal) return refusal;
       receipt = jsonObject(await startOfBody(response));
@@ -108,7 +106,7 @@ export class Gateway implements BarrierTarget {
       cancelTimer();
     }
     if (response.status >= 500) return unreachable(this.#origin, `HTTP ${response.status}`);
-    if (response.status === 200 && receipt.scope === lease.scope) return undefined;
+    if (response.status === 200 && receipt.scope === tries.lease.scope) return undefined;
     const nextStep =
       'give the URL of epoch-gateway, not that of its upstream. ' +
       'A resource of your own must answer with 200 and the JSON {"scope": SCOPE}';

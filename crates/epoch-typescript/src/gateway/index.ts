@@ -3,4 +3,3 @@
 export { type BoundGateway, Gateway, type GatewayOptions } from './gateway.js';
 export { fenceTools, type FenceToolsOptions } from './fence-tools.js';
 export type { McpClient } from './sdks.js';
-export type { FenceOptions } from './call.js';

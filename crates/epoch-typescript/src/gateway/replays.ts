@@ -1,9 +1,11 @@
-// The gateway marks a replay with a notice in the result's `content`. For a tool with an `outputSchema`,
-// Vercel's SDK drops `content`, so this module adds the notice to the output that the model reads.
+// Makes replays visible where an SDK would hide the gateway's marks.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
+import type { Lease } from '../lease.js';
+import { warn } from '../warn.js';
 
 const NOTICE = 'REPLAYED: this is the stored result of an earlier call. The tool was not run again.';
+const SEND_AGAIN = 'to send it again, give it another intent id, or run `epoch-gateway reopen`';
 
 interface ToolCall {
   toolCallId?: string;
@@ -30,7 +32,16 @@ export function reportReplay(): void {
   onReplay.getStore()?.();
 }
 
-/** Changes `tool` so that the model sees the replay notice. The program's output still fits the schema. */
+/** `call` must omit URL paths, queries and arguments, which can be secret. */
+export function warnOfFailure(lease: Lease, call: string, detail?: unknown): void {
+  const cause = `the gateway replayed an earlier call's error; ${typeof detail === 'string' ? detail : SEND_AGAIN}`;
+  warn(`${call} in ${JSON.stringify(lease.scope)} was not sent: ${cause}`.replace(/[\p{C}\p{Zl}\p{Zp}]/gu, ' '));
+}
+
+/**
+ * Changes `tool` so that the model sees the replay notice, which Vercel's SDK drops with `content` if the tool has an
+ * `outputSchema`. The program's output still fits the schema.
+ */
 export function announceReplays(tool: VercelTool): void {
   if (!tool.outputSchema) return;
   const { execute, toModelOutput } = tool;

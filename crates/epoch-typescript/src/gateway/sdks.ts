@@ -4,8 +4,8 @@
 
 import { UsageError } from '../errors.js';
 import { viewOf } from '../view.js';
-import { membersOf } from './call.js';
 import { announceReplays, type VercelTool } from './replays.js';
+import { membersOf } from './wire.js';
 
 const SUPPORTED = 'a client of @modelcontextprotocol/client 2, @modelcontextprotocol/sdk 1, or @ai-sdk/mcp 1 or 2';
 
@@ -43,13 +43,17 @@ export interface SdkClient {
   experimental?: { tasks?: object };
 }
 
-export function sdkOf(client: unknown): SdkClient {
+export function isSdkClient(client: unknown): client is SdkClient {
   const members = membersOf(client);
   const isKnown = 'getServerVersion' in members || isVercel(members);
-  if (isKnown && 'transport' in members && typeof members.request === 'function') return client as SdkClient;
+  return isKnown && 'transport' in members && typeof members.request === 'function';
+}
+
+export function sdkOf(client: unknown): SdkClient {
+  if (isSdkClient(client)) return client;
   const wanted =
-    'getClient' in members
-      ? 'the client of one server, as in fenceTools(await adapter.getClient("mail"))'
+    'getClient' in membersOf(client)
+      ? 'the client of one server, such as await adapter.getClient("mail")'
       : SUPPORTED;
   throw new UsageError(`this cannot be fenced; give ${wanted}`);
 }

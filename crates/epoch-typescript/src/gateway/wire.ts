@@ -2,29 +2,20 @@
 
 import { Buffer } from 'node:buffer';
 import { type EpochError, fromGateway } from '../errors.js';
-import type { Lease } from '../lease.js';
-import { credentials, membersOf } from './call.js';
+import type { Tries } from './tries.js';
 
 /** The most bytes that are read of a receipt or a refusal. Both are far shorter. */
 const ANSWER_BYTES_MAX = 64 * 1024;
-
-/**
- * Marks the options of a request whose grant is already chosen. The `fetch` that sends the request may belong
- * to another `Gateway`, for example if it replaced the global `fetch`. That gateway must not substitute the
- * async context's grant.
- */
-export const HAS_GRANT = Symbol.for('epochd.hasGrant');
 
 export function parseUrl(url: string, base?: URL): URL | undefined {
   const parsed = URL.canParse(url, base?.href) ? new URL(url, base) : undefined;
   return parsed && /^https?:$/.test(parsed.protocol) ? parsed : undefined;
 }
 
-export function headersFor(lease: Lease | undefined, method: string, url: URL): Record<string, string> {
-  const values = credentials(lease, method, url.origin + url.pathname);
+export function headersFor(tries: Tries, method: string, url: URL): Record<string, string> {
   // Make the gateway hide redirects, so that a `fetch` which ignores `redirect` cannot leak the certificate.
-  values.push(['redirect', 'manual']);
-  return Object.fromEntries(values.map(([name, value]) => [`epoch-${name}`, String(value)]));
+  const fields = Object.entries({ ...tries.fields(method, url.origin + url.pathname), redirect: 'manual' });
+  return Object.fromEntries(fields.map(([name, value]) => [`epoch-${name}`, String(value)]));
 }
 
 /**
@@ -62,4 +53,9 @@ export function jsonObject(body: string): Record<string, unknown> {
   } catch {
     return {};
   }
+}
+
+/** Returns `value` if it is an object, and `{}` otherwise. */
+export function membersOf(value: unknown): Record<string, unknown> {
+  return typeof value === 'object' && value !== null ? (value as Record<string, unknown>) : {};
 }

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import weakref
+
 from .._errors import Error
 
 
@@ -12,5 +15,23 @@ class BlockCalls:
         #: The error that the block must end with, even if an SDK or a framework catches it. Once it
         #: is set, the gateway refuses the block's writes.
         self.failure: Error | None = None
-        #: The names of the tools whose calls have no answer yet, keyed by intent id.
-        self.unanswered: dict[str, str] = {}
+        #: The digests of the calls that got no answer.
+        self.unanswered: set[str] = set()
+        #: The names of the tools whose answers a step needs before it may succeed, by digest.
+        self.awaited: dict[str, str] = {}
+        #: The digests of the calls that a gateway has reported as done under the step's name.
+        self.done_as_step: set[str] = set()
+        task = _current_task()
+        self._task = weakref.ref(task) if task else None
+
+    def is_in_own_task(self) -> bool:
+        """Whether the caller is the asyncio task that entered the block, and not one it started."""
+        task = _current_task()
+        return task is not None and self._task is not None and self._task() is task
+
+
+def _current_task() -> asyncio.Task[object] | None:
+    try:
+        return asyncio.current_task()
+    except RuntimeError:
+        return None

@@ -1,62 +1,44 @@
-"""Chooses the error that a grant's block raises in a program that uses a gateway."""
+"""Ends a grant's block with a gateway's error that an SDK or a framework has hidden."""
 
 from __future__ import annotations
 
 import copy
+from collections.abc import Iterator
 
-from .._errors import CallInDoubt, Error, GrantLost, Superseded, from_gateway
+from .._errors import CallInDoubt, GrantLost, from_gateway
 from .._lease import Lease
 
-#: Whether this program uses a gateway. If so, every expiry is raised as `Superseded`. After a
-#: pause, either the gateway's refusal or the worker's own clock can detect the loss first, and both
-#: must give the same error, even before the block's first call to the gateway.
-_has_gateway = False
 
-
-def note_gateway() -> None:
-    global _has_gateway
-    _has_gateway = True
-
-
-def as_superseded(loss: GrantLost, **detail: object) -> GrantLost:
-    """Copies `loss`, turning an expiry or a revocation into `Superseded`.
-
-    The worker's own release has no `reason`, and stays a plain `GrantLost`.
-    """
-    kind = Superseded if type(loss) is GrantLost and loss.reason else type(loss)
-    return kind(loss.args[0], {**loss.detail, **detail})
-
-
-def ending_in(error: BaseException, *also: type[Error]) -> Error | None:
-    """Finds a gateway's `GrantLost` or `CallInDoubt` in `error`, its causes and its groups.
-
-    `also` names further kinds of a gateway's errors to look for.
-    """
-    kinds: tuple[type[Error], ...] = (GrantLost, CallInDoubt, *also)
+def causes_of(error: BaseException) -> Iterator[BaseException]:
+    """Yields `error`, its causes, and the members of its groups."""
     pending, seen = [error], set()
     while pending:
         found = pending.pop()
-        if isinstance(found, kinds) and "gateway" in found.detail:
-            return found
+        yield found
         seen.add(id(found))
         members = getattr(found, "exceptions", None)
         inner = [found.__cause__, *(members if isinstance(members, tuple) else ())]
-        pending += [it for it in inner if isinstance(it, BaseException) and id(it) not in seen]
-    return None
+        causes = [cause for cause in inner if isinstance(cause, BaseException)]
+        pending += [cause for cause in causes if id(cause) not in seen]
 
 
 def raise_ending(lease: Lease, loss: GrantLost | None, error: BaseException | None) -> None:
-    """Raises the gateway error that an SDK or a framework has wrapped or swallowed in the block."""
+    """Raises the gateway's error that the block has wrapped in `error`, or has swallowed."""
+    failure = lease.gateway_calls.failure
     if error is None:
-        if lease.gateway_calls.failure is not None:
-            raise lease.gateway_calls.failure
-        if _has_gateway and type(loss) is GrantLost:
-            raise as_superseded(loss)
+        if failure is not None:
+            raise failure
         if loss is None:
             _require_answers(lease)
-    elif isinstance(error, Exception) and (ending := ending_in(error)) and ending is not error:
-        # Raise a copy, because the original is already among the causes of `error`.
-        raise copy.copy(ending) from error
+    elif isinstance(error, Exception):
+        ending = next(filter(_is_ending, causes_of(error)), failure)
+        if ending is not None and ending is not error:
+            # Raise a copy, because the original may be among the causes of `error`.
+            raise copy.copy(ending) from error
+
+
+def _is_ending(error: BaseException) -> bool:
+    return isinstance(error, (GrantLost, CallInDoubt)) and "gateway" in error.detail
 
 
 def _require_answers(lease: Lease) -> None:
@@ -65,7 +47,7 @@ def _require_answers(lease: Lease) -> None:
     The step's retry repeats the call under the same intent. If the step succeeded, the model would
     repeat the call in another step, as a new action.
     """
-    if lease.is_step and (tools := list(lease.gateway_calls.unanswered.values())):
+    if tools := list(lease.gateway_calls.awaited.values()):
         raise from_gateway(
             "mcp",
             "CALL_IN_FLIGHT",

@@ -11,11 +11,12 @@ from mcp import ClientSession
 from .._errors import UsageError
 from .._lease import Lease
 from .mcp import awaiting_tasks, raise_barrier
-from .tools import ToolSettings, fence_part
+from .source import Source, lease_from
+from .tools import fence, fence_part
 
 
 class FencedClient(Client[Any]):
-    _epochd: ToolSettings
+    _epochd: Source
 
     @property
     def session(self) -> ClientSession:
@@ -23,9 +24,17 @@ class FencedClient(Client[Any]):
 
     async def call_tool_mcp(self, *args: Any, **options: Any) -> Any:
         with awaiting_tasks():
-            return await super().call_tool_mcp(*args, **options)
+            return await super(FencedClient, self._epochd_bound()).call_tool_mcp(*args, **options)
 
-    def _epochd_prepare(self, _: ToolSettings) -> None:
+    async def read_resource_mcp(self, *args: Any, **options: Any) -> Any:
+        return await super(FencedClient, self._epochd_bound()).read_resource_mcp(*args, **options)
+
+    def _epochd_bound(self) -> FencedClient:
+        """Chooses the grant in the caller's task, because FastMCP sends from another task."""
+        lease = lease_from(self._epochd)
+        return self if lease is None or lease is self._epochd else fence(self, lease)
+
+    def _epochd_prepare(self, _: Source) -> None:
         transport = self.transport
         if isinstance(transport, MCPConfigTransport) and len(transport.config.mcpServers) > 1:
             raise UsageError(
@@ -35,4 +44,4 @@ class FencedClient(Client[Any]):
 
     async def _epochd_barrier(self, lease: Lease) -> None:
         async with self:
-            await raise_barrier(self._epochd, self.session, lease)
+            await raise_barrier(self.session, lease)

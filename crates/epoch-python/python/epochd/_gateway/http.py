@@ -5,19 +5,17 @@ from __future__ import annotations
 import contextlib
 import http.client
 import ssl
-import time
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 from urllib.parse import quote, urlsplit
 
 from .._errors import Error, UsageError, from_gateway
 from .._grant import Grant
 from .._lease import Lease
 from .._settings import Duration, seconds, text
-from .call import BARRIER_PAUSE_SECONDS, BARRIER_WAIT_SECONDS, raise_unless_retried, try_seconds
-from .ending import note_gateway
-from .http_clients import origins_of, view_of
+from .http_clients import view_of
 from .http_wire import headers_for, json_object, origin_of, refusal_of
-from .source import bound_to
+from .source import bound_to, unbound
+from .tries import WAIT_SECONDS, BarrierTries
 
 HttpClient = TypeVar("HttpClient")
 
@@ -38,20 +36,20 @@ class Gateway:
         self,
         url: str,
         *,
-        scope_prefix: str = "",
-        barrier_wait: Duration = BARRIER_WAIT_SECONDS,
+        barrier_wait: Duration = WAIT_SECONDS,
         barrier_tls: ssl.SSLContext | None = None,
+        scope_prefix: None = None,
     ) -> None:
+        if scope_prefix is not None:
+            raise unbound("a Gateway chooses no grant, so it takes no scope_prefix")
         origin = origin_of(text("url", url))
         if origin is None:
             raise UsageError(f"{url!r} is no gateway's URL; write it as in http://127.0.0.1:7680")
         #: The URL as it was given, for a client's `base_url`.
         self.url = url
         self._origin = origin
-        self._scope_prefix = text("scope_prefix", scope_prefix)
         self._barrier_wait = seconds("barrier_wait", barrier_wait)
         self._tls = barrier_tls
-        note_gateway()
 
     def bind(self, grant: Grant, client: HttpClient) -> HttpClient:
         """Returns a view of an httpx or httpx2 client, or a `requests.Session`, bound to `grant`.
@@ -63,42 +61,27 @@ class Gateway:
         `client` stays as it is. The view shares its connections and cookies, and has a copy of its
         other settings. Closing the view closes nothing.
         """
-        lease = bound_to(grant)
-        view: HttpClient = view_of(client)
-        origins_of(view)[self._origin] = lease
+        view: HttpClient = view_of(client, self._origin, bound_to(grant))
         return view
 
-    def fence(self, client: HttpClient) -> HttpClient:
-        """Changes and returns a client, so that it takes each request's grant from the context.
-
-        The client uses the innermost grant whose scope begins with `scope_prefix`. If the request
-        is sent from a shared queue or pool, that can be another job's grant, so prefer `bind`.
-        """
-        source = origins_of(client).setdefault(self._origin, self._scope_prefix)
-        if source != self._scope_prefix:
-            raise UsageError(
-                f"this client has a grant or another scope_prefix for {self._origin}; use "
-                "another client"
-            )
-        return client
+    def fence(self, client: object) -> NoReturn:
+        raise unbound("behind a shared queue, gateway.fence would send another job's grant")
 
     def __repr__(self) -> str:
         return f"<epochd.Gateway at {self._origin}>"
 
     def _raise_barrier(self, lease: Lease) -> None:
-        deadline = time.monotonic() + self._barrier_wait
-        while refusal := self._send_barrier(lease, deadline):
-            raise_unless_retried(lease, refusal, deadline)
-            lease.over.wait(BARRIER_PAUSE_SECONDS)
+        tries = BarrierTries(lease, self._barrier_wait)
+        while refusal := self._send_barrier(tries):
+            tries.overcome(refusal)
 
-    def _send_barrier(self, lease: Lease, deadline: float) -> Error | None:
+    def _send_barrier(self, tries: BarrierTries) -> Error | None:
         prefix = urlsplit(self.url.strip()).path.rstrip("/")
         path = quote(prefix, safe="/%:@!$&'()*+,;=") + _BARRIER_PATH
         url = self._origin + path
-        timeout = try_seconds(deadline)
         try:
-            with contextlib.closing(self._connection(timeout)) as connection:
-                connection.request("POST", path, headers=headers_for(lease, "POST", url))
+            with contextlib.closing(self._connection(tries.timeout())) as connection:
+                connection.request("POST", path, headers=headers_for(tries, "POST", url))
                 with connection.getresponse() as answer:
                     body = answer.read(_ANSWER_BYTES_MAX)
         except ssl.SSLCertVerificationError as error:
@@ -110,7 +93,7 @@ class Gateway:
             return refusal_of(self._origin, answer.status, headers, body)
         if answer.status >= 500:
             return self._unreachable(f"HTTP {answer.status}")
-        if answer.status != 200 or json_object(body).get("scope") != lease.arguments.scope:
+        if answer.status != 200 or json_object(body).get("scope") != tries.lease.arguments.scope:
             raise UsageError(
                 f"{url} answered {answer.status} without a receipt; give the URL of "
                 "epoch-gateway, not that of its upstream. A resource of your own must answer with "

@@ -8,8 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from .._errors import Error, from_gateway
-from .._lease import Lease
-from .call import credentials
+from .tries import Tries
 
 _PORTS = {"http": 80, "https": 443}
 
@@ -27,9 +26,12 @@ def origin_of(url: str) -> str | None:
     return f"{parts.scheme}://{host}:{port}" if host else None
 
 
-def headers_for(lease: Lease | None, method: str, url: str) -> dict[str, str]:
-    values = credentials(lease, method, f"{origin_of(url)}{urlsplit(url).path}")
-    return {f"Epoch-{name.title()}": str(value) for name, value in values.items()}
+def headers_for(tries: Tries, method: str, url: str) -> dict[str, str]:
+    fields = tries.fields(method, f"{origin_of(url)}{urlsplit(url).path}")
+    return {
+        f"Epoch-{name.title()}": "true" if value is True else str(value)
+        for name, value in fields.items()
+    }
 
 
 def refusal_of(origin: str, status: int, headers: Mapping[str, str], body: bytes) -> Error:

@@ -13,18 +13,18 @@ from typing import Any
 from agents import RunContextWrapper
 from agents.mcp import MCPServer
 from agents.tool import ToolErrorFunction
-from mcp.types import CallToolResult, TextContent
+from mcp.types import CallToolResult, ReadResourceResult, TextContent
 
-from .._errors import CallInFlight, NotForwarded
+from .._errors import Error
 from .._lease import Lease
 from .._supported import require_parts
-from .ending import ending_in
-from .mcp import REPLAYED, call_fenced, is_replay, raise_barrier
-from .tools import ToolSettings
+from .ending import causes_of
+from .mcp import REPLAYED, call_fenced, fence_resource, is_replay, raise_barrier
+from .source import Source
 
 
 class FencedServer(MCPServer):
-    _epochd: ToolSettings
+    _epochd: Source
 
     async def call_tool(
         self, tool_name: str, arguments: dict[str, Any] | None, meta: dict[str, Any] | None = None
@@ -43,7 +43,11 @@ class FencedServer(MCPServer):
             return result.model_copy(update={"content": content, "structured_content": None})
         return result
 
-    def _epochd_prepare(self, _: ToolSettings) -> None:
+    async def read_resource(self, uri: str) -> ReadResourceResult:
+        await fence_resource(self._epochd, getattr(self, "session", None))
+        return await super().read_resource(uri)
+
+    def _epochd_prepare(self, _: Source) -> None:
         require_parts("agents", MCPServer, "_get_failure_error_function")
 
     def _get_failure_error_function(
@@ -54,12 +58,12 @@ class FencedServer(MCPServer):
             return None
 
         def describe_or_end(context: RunContextWrapper[Any], error: Exception) -> Any:
-            # Only a step's call raises these two refusals, and the step's retry must repeat it.
-            if ending_in(error, CallInFlight, NotForwarded) is not None:
+            # A refusal that the model can mend is a result, and never an error of this package.
+            if any(isinstance(cause, Error) for cause in causes_of(error)):
                 raise error
             return describe(context, error)
 
         return describe_or_end
 
     async def _epochd_barrier(self, lease: Lease) -> None:
-        await raise_barrier(self._epochd, getattr(self, "session", None), lease)
+        await raise_barrier(getattr(self, "session", None), lease)

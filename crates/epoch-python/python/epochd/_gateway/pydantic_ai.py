@@ -14,11 +14,12 @@ from pydantic_ai.mcp import MCPToolset
 
 from .._lease import Lease
 from .mcp import REPLAYED, collected_answers, is_replay
-from .tools import ToolSettings, fence, fence_part, raise_tool_barrier
+from .source import Source
+from .tools import fence, fence_part, raise_tool_barrier
 
 
 class FencedToolset(MCPToolset[Any]):
-    _epochd: ToolSettings
+    _epochd: Source
 
     @property
     def client(self) -> Any:
@@ -44,8 +45,8 @@ class FencedToolset(MCPToolset[Any]):
             return replace(value, return_value=_with_notice(value.return_value))
         return _with_notice(value)
 
-    def _epochd_prepare(self, settings: ToolSettings) -> None:
-        fence(self.client, settings)
+    def _epochd_prepare(self, source: Source) -> None:
+        fence(self.client, source)
 
     async def _epochd_barrier(self, lease: Lease) -> None:
         await raise_tool_barrier(self.client, lease)

@@ -1,19 +1,18 @@
-"""Chooses the grant that a fenced client's calls carry."""
+"""Chooses the grant that a client's calls carry."""
 
 from __future__ import annotations
 
+import sys
 from typing import Union
 
 from .._current import current_leases
-from .._errors import UsageError
+from .._errors import UsageError, upgrade_step
 from .._grant import Grant
-from .._lease import Lease, held_leases, log
+from .._lease import Lease
 
-#: Where a client gets its grant: from a fixed lease, or from the innermost enclosing block whose
-#: scope has this prefix.
+#: Where a client gets its grant. A view has a fixed lease. A client that Temporal's activities
+#: share has a prefix, and takes the calling activity's innermost grant whose scope begins with it.
 Source = Union[Lease, str]
-
-_has_warned = False
 
 
 def bound_to(grant: object) -> Lease:
@@ -24,34 +23,24 @@ def bound_to(grant: object) -> Lease:
     return grant._lease
 
 
+def unbound(cause: str) -> UsageError:
+    return UsageError(
+        f"{cause}; in each block, use gateway.bind(g, client) or fence_tools(server, grant=g), and "
+        f"list the plain client in `barriers` {upgrade_step('Bind each client to its grant')}"
+    )
+
+
+def is_in_activity() -> bool:
+    activity = sys.modules.get("temporalio.activity")
+    return activity is not None and bool(activity.in_activity())
+
+
 def lease_from(source: Source) -> Lease | None:
+    """Returns None for the call of an activity that has no grant."""
     if isinstance(source, Lease):
         return source
-    enclosing = current_leases(source)
-    if not enclosing:
-        return None
-    if not _has_warned:
-        _warn_of_unrelated(source, enclosing)
-    return enclosing[0]
-
-
-def _warn_of_unrelated(prefix: str, enclosing: list[Lease]) -> None:
-    """Warns once if this process holds another matching grant outside the caller's context.
-
-    A queue's consumer runs every job's work in the context of the job that started it, so the
-    context's grant may be the wrong one.
-    """
-    global _has_warned
-    for other in held_leases():
-        if other not in enclosing and other.arguments.scope.startswith(prefix):
-            _has_warned = True
-            # Log instead of `warnings.warn`, which a filter could turn into an error in a correct
-            # program.
-            log.warning(
-                "a fenced client took the grant of %r from its context, while this process also "
-                "holds %r; work that passes through a shared queue or pool can carry another "
-                "job's grant, so use gateway.bind(g, client) or fence_tools(server, grant=g)",
-                enclosing[0].arguments.scope,
-                other.arguments.scope,
-            )
-            return
+    lease = next(iter(current_leases(source)), None)
+    # A queue's consumer inherits the context of the job that started it, but serves all jobs.
+    if not is_in_activity() or (lease is not None and not lease.gateway_calls.is_in_own_task()):
+        raise unbound("this tool call is not made by an activity's own task, so its job is unknown")
+    return lease

@@ -1,10 +1,8 @@
-"""Defines `fence_tools`, which fences an MCP client in place or returns a fenced view of it."""
+"""Defines `fence_tools`, which returns a view of an MCP client whose calls carry a grant."""
 
 from __future__ import annotations
 
 import functools
-import uuid
-from dataclasses import dataclass, field
 from importlib import import_module
 from typing import Any, TypeVar, cast
 
@@ -12,15 +10,13 @@ from .._drivers import kinds_of
 from .._errors import UsageError
 from .._grant import Grant
 from .._lease import Lease
-from .._settings import Duration, seconds, text
-from .call import BARRIER_WAIT_SECONDS
-from .ending import note_gateway
-from .source import Source, bound_to
+from .._settings import text
+from .source import Source, bound_to, is_in_activity, unbound
 
 Server = TypeVar("Server")
 
 #: Maps each supported client class to the module and the name of its fenced subclass. Each subclass
-#: has `_epochd_barrier(lease)`. If it has `_epochd_prepare(settings)`, that runs before a client is
+#: has `_epochd_barrier(lease)`. If it has `_epochd_prepare(source)`, that runs before a client is
 #: fenced.
 _SUBCLASSES = {
     ("agents", "MCPServer"): ("openai_agents", "FencedServer"),
@@ -32,51 +28,40 @@ _SUBCLASSES = {
 }
 
 
-@dataclass(frozen=True)
-class ToolSettings:
-    source: Source
-    barrier_wait: float
-    #: Identifies the MCP server. The id survives reconnects, and all views of one client share it.
-    server_id: str = field(compare=False)
-
-
 def fence_tools(
     server: Server,
     *,
     grant: Grant | None = None,
     scope_prefix: str = "",
-    barrier_wait: Duration = BARRIER_WAIT_SECONDS,
+    barrier_wait: None = None,
 ) -> Server:
     """Returns a view of an MCP client whose tool calls carry `grant` to `epoch-gateway`.
 
     `server` is an `MCPServer` of OpenAI Agents, an `MCPToolset` of Pydantic AI, an `MCPAdapter` of
     LangChain, or a client of `mcp` or `fastmcp`. The view shares the connection of `server`, and
     does not affect the calls of `server` or of other views. After the grant's block has ended, the
-    gateway refuses the view's calls of fenced tools. `Superseded` and `CallInDoubt` end the agent's
-    run. Under a resumed grant, a call also raises `CallInFlight` or `NotForwarded`. All other
-    refusals go to the model as tool results.
+    gateway refuses the view's writes. A loss, a call in doubt and a write that lacks a name end the
+    agent's run. In a step, a call also raises `CallInFlight` or `NotForwarded`. All other refusals
+    go to the model as tool results.
 
-    Without `grant`, this changes and returns `server` itself. Each call then carries the context's
-    innermost grant whose scope begins with `scope_prefix`. If the call is sent from a shared queue
-    or pool, that can be another job's grant. If such a `server` is in a block's `barriers`, the
-    barrier is retried for `barrier_wait`.
+    Only in a Temporal activity may `grant` be omitted, for a `server` that all activities share.
+    This changes and returns `server` itself. Each call then carries the calling activity's
+    innermost grant whose scope begins with `scope_prefix`, and must come from the activity's own
+    asyncio task.
     """
-    prefix = text("scope_prefix", scope_prefix)
-    wait = seconds("barrier_wait", barrier_wait)
-    if grant is not None and (prefix or wait != BARRIER_WAIT_SECONDS):
-        raise UsageError(
-            "a bound client picks no grant and raises no barrier; leave scope_prefix and "
-            "barrier_wait out, and give the block barriers=[fence_tools(server, barrier_wait=...)]"
-        )
     _require_tool_client(server)
-    server_id = vars(server).setdefault("_epochd_id", uuid.uuid4().hex)
-    source = prefix if grant is None else bound_to(grant)
-    fenced = fence(server, ToolSettings(source, wait, server_id))
-    note_gateway()
-    return fenced
+    if grant is None and not is_in_activity():
+        raise unbound("outside a Temporal activity, fence_tools needs a grant")
+    if barrier_wait is not None:
+        raise unbound("fence_tools takes no barrier_wait, but a Gateway in `barriers` does")
+    if grant is None:
+        return fence(server, text("scope_prefix", scope_prefix))
+    if scope_prefix:
+        raise UsageError("`grant` and `scope_prefix` both choose the grant; give only `grant`")
+    return fence(server, bound_to(grant))
 
 
-def fence(server: Server, settings: ToolSettings) -> Server:
+def fence(server: Server, source: Source) -> Server:
     """Changes the class of `server`, or of a new view of it, to a fenced subclass.
 
     A subclass is used because it survives when a framework copies the client.
@@ -85,28 +70,28 @@ def fence(server: Server, settings: ToolSettings) -> Server:
     if not _is_fenced(server):
         kind = _subclass(kind, *_require_tool_client(server))
         if hasattr(kind, "_epochd_prepare"):
-            kind._epochd_prepare(server, settings)
-    if isinstance(settings.source, Lease):
+            kind._epochd_prepare(server, source)
+    if isinstance(source, Lease):
         view: Any = object.__new__(_view_class(kind))
         # The view shares the server's `__dict__`, because either object may connect, reconnect or
         # change the count of users.
         view.__dict__ = vars(server)
-        view._epochd = settings
+        view._epochd = source
         view._epochd_part = None
         return cast(Server, view)
-    if getattr(server, "_epochd", settings) != settings:
-        raise UsageError("this client is fenced with other settings; use another client for these")
+    if getattr(server, "_epochd", source) != source:
+        raise UsageError("this client has a grant or another scope_prefix; use another client")
     server.__class__ = kind
-    vars(server).setdefault("_epochd", settings)
+    vars(server).setdefault("_epochd", source)
     return server
 
 
 def fence_part(owner: Any, part: Server) -> Server:
-    """Fences `part`, the client or session inside `owner`, with the settings of `owner`.
+    """Fences `part`, the client or session inside `owner`, with the grant of `owner`.
 
     The view of `part` is cached, because libraries compare these objects by identity.
     """
-    if not isinstance(owner._epochd.source, Lease):
+    if not isinstance(owner._epochd, Lease):
         return fence(part, owner._epochd)
     if owner._epochd_part is None or vars(owner._epochd_part) is not vars(part):
         owner._epochd_part = fence(part, owner._epochd)
@@ -118,8 +103,7 @@ def is_tool_client(server: object) -> bool:
 
 
 async def raise_tool_barrier(server: Any, lease: Lease) -> None:
-    fenced = server if _is_fenced(server) else fence_tools(server, grant=Grant(lease))
-    await fenced._epochd_barrier(lease)
+    await fence(server, lease)._epochd_barrier(lease)
 
 
 def _is_fenced(server: object) -> bool:
