@@ -35,11 +35,13 @@ async def test_a_drivers_next_major_version_is_refused(
     assert database.fence(scope) == []
 
 
-def test_a_library_without_its_hook_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("epochd._gateway.ending._has_gateway", False)
+def test_a_library_without_its_hook_is_refused(
+    client: epochd.Client, scope: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.delattr(httpx.Client, "_send_single_request")
-    with httpx.Client() as http, pytest.raises(epochd.UsageError, match="supports httpx 0.28"):
-        epochd.Gateway("http://127.0.0.1").fence(http)
+    unsupported = pytest.raises(epochd.UsageError, match="supports httpx 0.28")
+    with client.grant(scope) as g, httpx.Client() as http, unsupported:
+        epochd.Gateway("http://127.0.0.1").bind(g, http)
 
 
 def test_an_interpreter_that_hides_references_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
