@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Callable, Protocol
@@ -14,12 +13,12 @@ from . import _native, _settings
 from ._calls import awaitable, can_wait
 from ._cluster import Cluster
 from ._errors import AttemptReplaced, GrantLost, Refused, Unavailable, UsageError, translated
+from ._intents import block_numbers
 from ._reply import Reply
 
 #: How long the end of a block waits for the cluster to report whether the attempt was replaced.
 #: This is longer than a leader election takes.
 _ASK_SECONDS = 3.0
-_NUMBER_MAX = 2**53 - 1
 
 _ambient: ContextVar[Attempt | None] = ContextVar("epochd.attempt", default=None)
 #: The attempts that are running in any thread or asyncio task of this process, by `Attempt.key`.
@@ -41,10 +40,13 @@ class Attempt:
 
     def __init__(self, task: object, number: object, limit: Limit | None = None) -> None:
         self.task = _settings.text("task", task)
-        self.number = _number(number)
+        self.number = _settings.attempt_number(number)
         with translated():
             _native.check_attempt(self.task, self.number)
         self.key = (self.task, self.number)
+        #: The `user` of the task's intents (see `IntentUse`). Outside a block, it is the key, since
+        #: each grant that names the attempt has an `Attempt` of its own.
+        self.intent_user: object = self.key
         #: The number of the attempt that replaced this one, once it is known.
         self.replaced_by: int | None = None
         #: If the last call of `ask` could not find out whether this attempt was replaced, this is
@@ -63,14 +65,11 @@ class Attempt:
     def __str__(self) -> str:
         return f"attempt {self.number} of the task {self.task!r}"
 
-    def intent(self, step: str) -> str:
-        with translated():
-            return _native.task_intent(self.task, _settings.text("step", step))
-
     @contextmanager
     def applied(self) -> Iterator[None]:
         """Assigns the grants that are taken inside this `with` block to this attempt."""
         outer = _ambient.get()
+        self.intent_user = next(block_numbers)
         _ambient.set(self)
         is_first = _running.setdefault(self.key, self) is self
         try:
@@ -105,11 +104,8 @@ class Attempt:
     def unwatch(self, abandon: Callable[[], None]) -> None:
         self._held.discard(abandon)
 
-    def begin_grant(self, cluster: Cluster) -> None:
-        """Adds `cluster` to the clusters that `ask` will query.
-
-        Raises instead if the attempt was replaced, was given up or has ended.
-        """
+    def require_current(self) -> None:
+        """Raises if the attempt was replaced, was given up or has ended."""
         if self.replaced_by is not None:
             raise self.replacement(None)
         if self._has_ended or self._is_abandoned:
@@ -123,6 +119,9 @@ class Attempt:
             )
         if reason := self.review():
             raise GrantLost(f"{self} gets no grant, because {reason}; stop")
+
+    def add_cluster(self, cluster: Cluster) -> None:
+        """Adds `cluster` to the clusters that `ask` will query."""
         if not any(cluster.is_like(known) for known in self._clusters):
             self._clusters.append(cluster)
 
@@ -142,18 +141,12 @@ class Attempt:
                 await asyncio.wait([awaitable(reply) for reply in replies], timeout=_ASK_SECONDS)
 
     def replacement(self, cause: BaseException | None) -> AttemptReplaced:
-        """Builds `AttemptReplaced`. If `cause` is a guard's refusal, its details are copied."""
         message = (
             f"ATTEMPT_REPLACED: {self} was replaced by attempt {self.replaced_by}; stop, and "
             "leave the job to that one"
         )
         detail = {"reason": "ATTEMPT_REPLACED", "replaced_by": self.replaced_by}
-        earlier = cause.detail if isinstance(cause, GrantLost) else {}
-        error = AttemptReplaced(message, {**earlier, **detail})
-        if isinstance(cause, Refused):
-            error.recorded = cause.recorded
-            error.intent, error.payload = cause.intent, cause.payload
-        return error
+        return replacement(message, detail, cause)
 
     @contextmanager
     def _asking(self) -> Iterator[list[Reply]]:
@@ -241,6 +234,18 @@ def attempt(task: str, attempt: int | str) -> AttemptBlock:
     return AttemptBlock(task, attempt)
 
 
+def replacement(
+    message: str, detail: Mapping[str, object], cause: BaseException | None
+) -> AttemptReplaced:
+    """Builds `AttemptReplaced`. If `cause` is a guard's refusal, its details are copied."""
+    earlier = cause.detail if isinstance(cause, GrantLost) else {}
+    error = AttemptReplaced(message, {**earlier, **detail})
+    if isinstance(cause, Refused):
+        error.recorded = cause.recorded
+        error.intent, error.payload = cause.intent, cause.payload
+    return error
+
+
 def attempt_of_grant(own: Attempt | None, of_client: Attempt | None) -> Attempt | None:
     """Chooses the attempt that a new grant belongs to.
 
@@ -258,7 +263,7 @@ def attempt_of_grant(own: Attempt | None, of_client: Attempt | None) -> Attempt 
             return ambient
         # Only a Temporal activity that completes asynchronously may take grants after its function
         # has returned. In all other cases, keep the attempt that has ended, so that its
-        # `begin_grant` raises an error.
+        # `require_current` raises an error.
         if ambient._is_abandoned:
             given = ambient
         given.limit = ambient.limit
@@ -277,15 +282,6 @@ def require_both(task: object, number: object) -> None:
             "task= and attempt= go together; give the job's id and its delivery count from 1, or "
             "neither if the job system does not count deliveries"
         )
-
-
-def _number(value: object) -> int:
-    """Validates an attempt's number, which may be text from a variable or a message attribute."""
-    if isinstance(value, str) and re.fullmatch(r"\s*\d{1,20}\s*", value):
-        value = int(value.strip())
-    if value == 0:
-        raise UsageError("attempts count from 1; if the job system counts retries from 0, add 1")
-    return _settings.whole("attempt", value, 1, _NUMBER_MAX)
 
 
 def _is_outcome(error: BaseException | None) -> bool:

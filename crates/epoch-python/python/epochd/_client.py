@@ -11,12 +11,12 @@ from . import _native, _settings
 from ._attempt import Attempt, attempt_of_grant, given_attempt
 from ._calls import awaitable
 from ._cluster import Cluster
-from ._errors import UsageError, translated
+from ._errors import UsageError, translated, upgrade_step
 from ._hold import Hold
 from ._lease import Lease, leases_of, release, release_async, wait_for_all, wait_for_all_async
 from ._records import ClientRecords
 from ._session import RELEASE_SECONDS, undos_of
-from ._settings import Duration, GrantArguments, Path, Settings, seconds, text
+from ._settings import Duration, GrantArguments, Path, Settings, Step, position, seconds, text
 from ._threads import is_in_workflow_sandbox, refuse_workflow_code
 
 #: The clients whose `with` blocks enclose the caller, the innermost last.
@@ -35,8 +35,9 @@ def connect(
     ca: Path | None = None,
     cert: Path | None = None,
     key: Path | None = None,
-    pin: str | None = None,
+    pin: str | Iterable[str] | None = None,
     guard_schema: str = "epoch_guard",
+    barriers: Iterable[object] | None = None,
     task: str | None = None,
     attempt: int | str | None = None,
 ) -> Client:
@@ -48,31 +49,34 @@ def connect(
     `principal/host:pid` if the cluster has permissions.
 
     `ttl` is how long a grant outlives a worker that has died. `deadline` bounds each call to the
-    cluster, retries included. With a `pin`, SQLite writes, object writes and bundle imports accept
-    only the pinned cluster's keys; without one, they trust the keys that the endpoints serve. While
-    the root key is replaced, `pin` is a comma-separated list, oldest first. `guard_schema` is the
-    schema in which the PostgreSQL guard is installed.
+    cluster, retries included. `pin` defaults to `EPOCH_PIN`. With a pin, SQLite writes, object
+    writes and bundle imports accept only the pinned cluster's keys; without one, they trust the
+    keys that the endpoints serve. While the root key is replaced, `pin` is a list, oldest first.
+    `guard_schema` is the schema in which the PostgreSQL guard is installed.
+
+    Every grant of the client raises the `barriers`: see `Client.grant`.
 
     `task` and `attempt` are defaults for the client's grants, for a process that runs one job.
     """
     if token is not None and token_file is not None:
         raise UsageError("give token= or token_file=, not both")
-    if holder == "":
-        raise UsageError("holder is empty; give a name, or leave it out for host:pid")
     settings = Settings(
         endpoints=_settings.endpoints(endpoints),
-        holder="" if holder is None else text("holder", holder),
+        holder=_settings.holder(holder) or "",
         deadline=seconds("deadline", deadline, least=0.001),
         token=None if token is None else text("token", token),
         token_file=_settings.path("token_file", token_file),
         ca=_settings.pem_file("ca", ca),
         identity=_settings.identity(cert, key),
-        pin=None if pin is None else text("pin", pin),
+        pin=_settings.pin(pin),
     )
     with translated():
         schema = _native.quoted_schema(text("guard_schema", guard_schema))
     client = Client(
-        Cluster(settings, schema), seconds("ttl", ttl, least=1), given_attempt(task, attempt)
+        Cluster(settings, schema),
+        seconds("ttl", ttl, least=1),
+        given_attempt(task, attempt),
+        barrier_targets(barriers),
     )
     # The sandbox's copies of a module's client must not make `ambient_client` ambiguous.
     if not is_in_workflow_sandbox():
@@ -83,10 +87,13 @@ def connect(
 class Client(ClientRecords):
     """A client of one cluster, for any number of threads and event loops. See `connect`."""
 
-    def __init__(self, cluster: Cluster, ttl: float, attempt: Attempt | None = None) -> None:
+    def __init__(
+        self, cluster: Cluster, ttl: float, attempt: Attempt | None, barriers: list[object] | None
+    ) -> None:
         self._cluster: Cluster | None = cluster
         self._ttl = ttl
         self._attempt = attempt
+        self._barriers = barriers
 
     def grant(
         self,
@@ -100,7 +107,7 @@ class Client(ClientRecords):
         audience: str | Iterable[str] = (),
         signatures: int = 1,
         proof: bool = False,
-        barriers: Iterable[object] = (),
+        barriers: Iterable[object] | None = None,
         task: str | None = None,
         attempt: int | str | None = None,
     ) -> Hold:
@@ -113,9 +120,11 @@ class Client(ClientRecords):
         demands them of a certificate. With `proof`, the grant gets a key of its own, which signs
         each call to a gateway.
 
-        The block is entered only after a barrier has committed in each target of `barriers`: a
-        connection, a SQLAlchemy engine, a pool of psycopg or asyncpg, an `ObjectStore`, a `Gateway`
-        or an MCP server.
+        The block is entered only after a barrier has committed in each target of `barriers`, and of
+        the client's: a connection, a SQLAlchemy engine, a pool of psycopg or asyncpg, an
+        `ObjectStore`, a `Gateway` or an MCP server. A write to a database that has had no barrier
+        raises `UsageError`, because what the block has read there may be stale. If the block reads
+        only inside guarded transactions, say so with `barriers=[]`.
 
         With `task` and `attempt`, the grants of that task's lower attempts end at once. If a higher
         attempt has already started, or starts during the block, the block raises `AttemptReplaced`.
@@ -158,24 +167,47 @@ class Client(ClientRecords):
         self,
         handle: str,
         *,
-        barriers: Iterable[object] = (),
-        task: str | None = None,
+        step: int | None = None,
         attempt: int | str | None = None,
+        beside_from: int | None = None,
+        given_up: Iterable[int] = (),
+        holder: str | None = None,
+        barriers: Iterable[object] | None = None,
+        task: None = None,
     ) -> Hold:
         """Continues a grant that `Grant.detach` has left held, for a `with` or `async with` block.
 
-        The block gets the same epoch and a fresh certificate. The grant is renewed while the block
-        runs, and stays held afterwards, however the block ends. Several blocks may resume it at
-        once. If the grant has ended, the block raises `GrantLost`, and acquires nothing.
+        The grant is renewed while the block runs, and stays held afterwards, however the block
+        ends. If the grant has ended, the block raises `GrantLost`, and acquires nothing.
 
-        `task` and `attempt` name this step, and have the same defaults as in `grant`. A higher
-        attempt of the step takes the grant from this block, but not from other steps. All attempts
-        share the epoch, so `Grant.admit` and `Grant.transaction` ask the cluster for a higher one.
+        `step` is required: the step's position in the run. It is at least 1, rises from step to
+        step, and is the same in each retry. `attempt` counts the step's tries, and defaults to the
+        enclosing attempt's number. A retry or a later step takes the next epoch and raises its
+        `barriers`, as in `grant`, so that the guards refuse a stuck attempt. That attempt's block
+        raises `AttemptReplaced`, and so does a late resume.
+
+        Steps from the position `beside_from` on may run side by side with this one, except for
+        those in `given_up`. They follow each other to new epochs. `holder` renames the holder.
         """
+        if step is None or task is not None:
+            raise UsageError(
+                "resume() must know which step this is, to shut out stuck attempts; give step= the "
+                "step's rising position in the run, and no task=. Each step has its own epoch, so "
+                f"use g.task_intent() as its intent {upgrade_step('Number the steps of a run')}"
+            )
+        if not isinstance(given_up, Iterable):
+            raise UsageError(f"given_up={given_up!r} must be a list of positions")
+        placed = Step(
+            number=position("step", step),
+            attempt=None if attempt is None else _settings.attempt_number(attempt),
+            beside_from=None if beside_from is None else position("beside_from", beside_from),
+            given_up=[position("given_up", each) for each in given_up],
+            holder=_settings.holder(holder),
+        )
         handle = _settings.handle(handle)
         with translated():
-            arguments = GrantArguments(*_native.parse_handle(handle), handle=handle)
-        return self._hold(arguments, given_attempt(task, attempt), barriers)
+            arguments = GrantArguments(*_native.parse_handle(handle), handle=handle, step=placed)
+        return self._hold(arguments, None, barriers)
 
     def release(self, handle: str) -> bool:
         """Releases a grant that `Grant.detach` has left held. Blocks that have resumed it lose it.
@@ -220,17 +252,14 @@ class Client(ClientRecords):
         await self.aclose()
 
     def _hold(self, arguments: GrantArguments, given: Attempt | None, barriers: object) -> Hold:
+        own = barrier_targets(barriers)
+        waives_barriers = (self._barriers if own is None else own) == []
+
         def new_lease() -> Lease:
-            return Lease(self._open_cluster(), arguments, attempt_of_grant(given, self._attempt))
+            attempt = attempt_of_grant(given, self._attempt)
+            return Lease(self._open_cluster(), arguments, attempt, waives_barriers=waives_barriers)
 
-        return Hold(new_lease, barrier_targets(barriers))
-
-    async def _reissue(
-        self, handle: str, request_id: int, lock_delay_ms: int, metadata: str
-    ) -> str:
-        reissued = self._open_cluster().reissue(handle, request_id, lock_delay_ms, metadata)
-        await awaitable(reissued)
-        return reissued.result()
+        return Hold(new_lease, [*(self._barriers or ()), *(own or ())])
 
     def _open_cluster(self) -> Cluster:
         refuse_workflow_code()
@@ -245,7 +274,9 @@ class Client(ClientRecords):
         return [] if cluster is None else leases_of(cluster)
 
 
-def barrier_targets(barriers: object) -> list[object]:
+def barrier_targets(barriers: object) -> list[object] | None:
+    if barriers is None:
+        return None
     # Refuse a bare connection or Session. A SQLAlchemy Session is iterable, so it would pass for a
     # list, usually an empty one, and no barrier would be raised.
     is_one = isinstance(barriers, (str, bytes)) or hasattr(barriers, "execute")

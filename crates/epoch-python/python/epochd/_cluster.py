@@ -113,13 +113,6 @@ class Cluster:
             self.native.release(_settings.handle(handle), ticket)
         return released
 
-    def reissue(self, handle: str, request_id: int, lock_delay_ms: int, metadata: str) -> Reply:
-        """Moves a detached grant to the next epoch. The reply is the new handle."""
-        ticket, reissued = calls().expect()
-        with translated():
-            self.native.reissue(handle, (request_id, lock_delay_ms, metadata), ticket)
-        return reissued
-
     def verify(self, certificate: str, now_ms: int) -> _native.Certificate:
         with translated():
             return self.native.verify(certificate, now_ms)

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ._calls import log
+from ._transactions import name_of
 
 if TYPE_CHECKING:
     from ._drivers import Driver
@@ -85,7 +86,7 @@ class _Delivery:
             log.warning(
                 "the guard of the database %s has not taken the cluster's trust bundles, and "
                 "may still trust a retired key: %s",
-                database.rpartition(" ")[0],
+                name_of(database),
                 cause,
             )
 

@@ -145,12 +145,12 @@ class Superseded(Refused, GrantLost):
 
 
 class AttemptReplaced(Superseded):
-    """A higher attempt of the task has started. Stop, and do not acknowledge the job."""
+    """A higher attempt or a later step has started. Stop, and do not acknowledge the job."""
 
     @property
-    def replaced_by(self) -> int:
-        """The higher attempt's number."""
-        return int(self.detail["replaced_by"])
+    def replaced_by(self) -> int | None:
+        """The higher attempt's number. For a step, it is None if the cluster names none."""
+        return self.detail.get("replaced_by")
 
 
 class IncarnationVoid(Refused, GrantLost):
@@ -166,7 +166,7 @@ class CertificateInvalid(Refused):
 
 
 class IntentReused(Refused):
-    """The intent id was used before with another payload."""
+    """The intent id was used before for another action."""
 
 
 class RevisionMismatch(Refused):

@@ -37,16 +37,16 @@ def fenced(
     audience: str | Iterable[str] = (),
     signatures: int = 1,
     proof: bool = False,
-    barriers: Sequence[object] = (),
+    barriers: Sequence[object] | None = None,
     task: str | None = None,
     attempt: int | str | None = None,
 ) -> Callable[[Function], Function]:
     """Runs each call of a function or coroutine function inside `client.grant(scope, ...)`.
 
     `scope` is a template over the function's parameters, such as `"reports/{id}"`: see
-    `epochd.scope`. The function gets its grant from `current_grant()`, and should admit before it
-    reads. Without a `client`, the decorator uses the client of the enclosing `with connect()`, else
-    the only open client, else `connect()` with its defaults.
+    `epochd.scope`. The function gets its grant from `current_grant()`. Without a `client`, the
+    decorator uses the client of the enclosing `with connect()`, else the only open client, else
+    `connect()` with its defaults.
 
     `task` and `attempt` are templates too, as in `task="mail/{job.id}", attempt="{job.count}"`.
 

@@ -37,20 +37,34 @@ class Grant(GrantRecords):
     def __init__(self, lease: Lease) -> None:
         self._lease = lease
         self._stores: dict[Path, ObjectStore] = {}
-        incarnation, epoch = lease.rank()
+        step = lease.arguments.step
         #: The name of the held scope.
         self.scope: str = lease.arguments.scope
-        #: The fencing token: higher than that of every earlier grant of the scope.
-        self.epoch: int = epoch
         #: The incarnation that issued the epoch. It changes when a backup is restored.
-        self.incarnation: str = incarnation
+        self.incarnation: str = lease.rank()[0]
         #: This worker's name.
         self.holder: str = lease.holder()
-        #: The task and the attempt's number, or None for a grant without a task.
-        self.task: str | None = lease.arguments.task
-        self.attempt: int | None = lease.arguments.attempt
+        #: The task, or None for a grant without one. In a step it is `<run_id>/<step>`.
+        self.task: str | None = lease.task
+        #: The attempt's number, or None if the job system gives none.
+        self.attempt: int | None = (step or lease.arguments).attempt
+        #: The position of the step that has resumed the grant, or None for a new grant.
+        self.step: int | None = step.number if step else None
         #: True once the grant is lost or released.
         self.lost: Lost = Lost(lease)
+
+    @property
+    def epoch(self) -> int:
+        """The fencing token: higher than that of every earlier grant of the scope.
+
+        It can rise while a step runs beside others, so build no intent id from it.
+        """
+        return self._lease.rank()[1] if self._lease.is_step else self._lease.first_epoch
+
+    @property
+    def run_id(self) -> str:
+        """Identifies the grant, and is the same in all steps that resume it."""
+        return self._lease.run_id()
 
     @property
     def certificate(self) -> str:
@@ -114,17 +128,11 @@ class Grant(GrantRecords):
     def task_intent(self, step: str = "") -> str:
         """Returns an intent id that all attempts of the task share, so a retry repeats no effect.
 
-        Give each effect of the task its own `step`. Otherwise the second effect counts as a replay
-        of the first. If attempts can write different content, pass no `payload` with this intent,
-        or the retry gets `IntentReused`.
+        In a resumed step, the task is that step. Give each further effect its own name as `step`:
+        a second write to a database with the same id raises `IntentReused`. If attempts can write
+        different content, pass no `payload` with this intent, or the retry gets `IntentReused` too.
         """
-        if self._lease.attempt is None:
-            raise UsageError(
-                f"the grant of {self.scope!r} has no task; give task= and attempt=, or take it "
-                "inside epochd.attempt() or a Temporal worker with EpochdPlugin. A plain thread "
-                "inherits no task, and a local activity has none"
-            )
-        return self._lease.attempt.intent(step)
+        return self._lease.task_intent(step)
 
     @overload
     def admit(
@@ -290,6 +298,9 @@ class Grant(GrantRecords):
         `sql` and `params` are as the connection's own `execute` takes them. asyncpg takes a list of
         parameters, and SQLAlchemy also takes text. On a replay, the statement does not run.
 
+        Without a `payload`, the statement and its parameters are the payload, so another statement
+        under the same `intent` raises `IntentReused`. An id of `task_intent` gets no such payload.
+
         On an idle psycopg 3 connection this usually takes one round trip. There, the statement and
         its COMMIT are sent together, so a time-out on the client, a cancellation or a lost
         connection leaves the write in doubt. It is never sent again. With an `intent`, you can
@@ -342,6 +353,12 @@ class Grant(GrantRecords):
     def _advance_for_read(self, connection: object) -> Any:
         guard = self._guard(connection)
         return guard.driver.call(guard.advance_for_read())
+
+    def _admit_after_read_barriers(self, connection: object, scope: str) -> Any:
+        """Like `admit`, for a caller whose every read follows `_advance_for_read`."""
+        guard = self._guard(connection)
+        write = Write(self._scope_of(scope), None, None, None, needs_barrier=False)
+        return guard.driver.call(guard.admit(write))
 
     def __repr__(self) -> str:
         return f"<epochd.Grant of {self.scope!r} at epoch {self.epoch}>"

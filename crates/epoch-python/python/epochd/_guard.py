@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import math
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     ExitStack,
@@ -12,13 +11,16 @@ from contextlib import (
     contextmanager,
     suppress,
 )
+from typing import TypeVar
 
-from . import _native
 from ._drivers import Driver, diagnose, is_disconnect
-from ._errors import Error, GrantLost, Refused, UsageError
+from ._errors import Error, GrantLost, IntentReused, Refused, Superseded, UsageError, upgrade_step
+from ._intents import OTHER_STATEMENT, IntentUse
 from ._lease import Lease, log
 from ._transactions import Admitted, TransactionIdentity
-from ._write import Admission, Write
+from ._write import NO_PAYLOAD, Admission, Write
+
+T = TypeVar("T")
 
 #: The error message for the commit of a refused transaction.
 REFUSED = "the epochd guard refused this transaction, and all of it was rolled back"
@@ -45,6 +47,12 @@ class Guard(ABC):
     #: The transaction of the last admission. It is None if no other connection can reach the
     #: database.
     identity: TransactionIdentity | None = None
+    #: The name of the database that the last call has reached.
+    database = ""
+    #: Whether the guard's table of refusals gets an `IntentReused`.
+    records_reuse = True
+    #: The use of an intent that the last admission has added.
+    _new_use: IntentUse | None = None
     #: Whether the admission is that of a `transaction` block.
     _is_block = False
     #: Whether `_admit` and `_advance` may raise `KeysImported`.
@@ -58,7 +66,7 @@ class Guard(ABC):
     async def admit(self, write: Write) -> Admission:
         await self._require_transaction()
         async with self._all_or_nothing(write):
-            admission = await self._admit_newest(write)
+            admission = await self._admit_action(write)
             if (is_open := await self.driver.watch()) is not None:
                 has_failed = await self.driver.watch_failure(is_open)
                 connection_id = await self.driver.connection_id()
@@ -130,8 +138,9 @@ class Guard(ABC):
 
     async def _admit_block(self, write: Write, after_block: ExitStack) -> Admission:
         await self._require_transaction()
+        after_block.enter_context(self._forgetting_unless_stored())
         async with self._all_or_nothing(write):
-            admission = await self._admit_newest(write)
+            admission = await self._admit_action(write)
             is_open = await self.driver.watch() or (lambda: True)
             connection_id = await self.driver.connection_id()
             admitted = Admitted(connection_id, self.identity, is_open, is_block=True)
@@ -140,26 +149,69 @@ class Guard(ABC):
             await self.driver.reload()
         return admission
 
-    async def _admit_newest(self, write: Write) -> Admission:
-        """Admits the write. In a step, marks the grant as lost if a higher attempt has begun.
-
-        A step's attempts share an epoch, so the fence cannot stop a late one. The cluster is asked
-        while this transaction has the fence's lock, so a higher attempt can only write after it.
-        """
-        attempt = self.lease.attempt if self.lease.is_step else None
-        if attempt and attempt.limit and math.isfinite(attempt.limit.deadline):
-            await self._limit_idle_time(attempt.limit.deadline - _native.lease_clock())
-        admission = await self._admit(write)
-        if attempt is not None:
-            asking = self.lease.cluster.replaced_by(attempt.task, attempt.number)
-            if higher := await self.driver.result(asking):
-                attempt.replaced_by = int(higher)
-                self.lease.lose(attempt.replacement(None))
+    async def _admit_action(self, write: Write) -> Admission:
+        """Admits the write, unless its intent has named another action."""
+        try:
+            admission = await self._following(lambda: self._admit(write))
+        except IntentReused as refusal:
+            if write.payload is None:
+                refusal.args = (f"{refusal}; {OTHER_STATEMENT}",)
+            raise
+        use = self.lease.use_of(write, self.database)
+        if use is None:
+            return admission
+        # A block may repeat its own intents, as for a job that is delivered again. But a statement
+        # that is replayed without its digest is not the write that the block has admitted.
+        is_once = write.statement_digest == NO_PAYLOAD or self.lease.is_task_intent(use.intent)
+        if admission.replayed and is_once and use.is_known():
+            self.records_reuse = False
+            raise use.refusal()
+        if write.statement_digest is None:
+            use.remember()
+            self._new_use = None if admission.replayed else use
         return admission
 
-    async def _limit_idle_time(self, seconds: float) -> None:
-        """Makes the database end the open transaction if it stays idle for longer than this."""
+    @contextmanager
+    def _forgetting_unless_stored(self) -> Iterator[None]:
+        """Lets the application repeat an intent after a rollback, or a commit in doubt."""
+        try:
+            yield
+        except BaseException:
+            if self._new_use is not None:
+                self._new_use.forget()
+            raise
+
+    async def _following(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Calls the guard. If a step beside this one has raised the epoch, follows and repeats."""
+        while self.lease.is_step:
+            epoch = self.lease.rank()[1]
+            self.certificate = self.lease.certificate()
+            await self._begin_try()
+            try:
+                answer = await call()
+            except Superseded:
+                if not await self.driver.result(self.lease.follow(epoch)):
+                    raise
+                await self._end_try(is_refused=True)
+            else:
+                await self._end_try(is_refused=False)
+                return answer
+        return await call()
+
+    async def _begin_try(self) -> None:
+        """Lets the open transaction survive a refusal, until `_end_try`."""
         return
+
+    async def _end_try(self, *, is_refused: bool) -> None:
+        return
+
+    def _no_barrier(self) -> UsageError:
+        return UsageError(
+            f"{self.lease.arguments.scope!r} has had no barrier in this database, so an earlier "
+            "holder may have written after this worker's reads; give connect() or this grant "
+            "barriers=[the pool or connection], or barriers=[] if it reads only inside guarded "
+            f"transactions {upgrade_step('Name the barriers')}"
+        )
 
     async def _keep_for(self, admitted: Admitted) -> None:
         """Keeps the scope until this transaction ends, even if the grant's block ends first.
@@ -191,6 +243,11 @@ class Guard(ABC):
                 pass
         if self.driver.is_joined():
             raise UsageError(f"the session's connection is in a transaction already; {next_step}")
+        has_risen = await self._retry_barrier()
+        self.lease.fenced_databases.add(self.database)
+        return has_risen
+
+    async def _retry_barrier(self) -> bool:
         for _ in range(_BARRIER_RETRIES):
             try:
                 return await self._commit_barrier()
@@ -204,7 +261,7 @@ class Guard(ABC):
         async with self.driver.transaction():
             with suppress(KeysImported):
                 async with self._all_or_nothing(None):
-                    has_risen = await self._advance()
+                    has_risen = await self._following(self._advance)
                     # Reload the ORM's objects before the commit. After the commit, the queries for
                     # that would begin a transaction that the application does not expect.
                     await self.driver.reload()
@@ -219,7 +276,7 @@ class Guard(ABC):
         if not await self.driver.in_transaction():
             return await self.advance()
         async with self._all_or_nothing(None):
-            return await self._advance()
+            return await self._following(self._advance)
 
     async def _take_over(self, next_step: str) -> AbstractAsyncContextManager[object]:
         """Returns a context manager that commits or rolls back the open transaction.
@@ -283,7 +340,8 @@ class Guard(ABC):
                 refusal.intent, refusal.payload = write.intent, write.payload
             if isinstance(error, GrantLost):
                 self.lease.lose(error)
-            await self.driver.shielded(self._abort(refusal))
+            is_recorded = self.records_reuse or not isinstance(error, IntentReused)
+            await self.driver.shielded(self._abort(refusal if is_recorded else None))
             if not isinstance(error, GrantLost):
                 self.lease.check()
             raise

@@ -13,8 +13,11 @@ certificate as a parameter, which the server logs if the write is slow.
 from __future__ import annotations
 
 import functools
+from contextlib import suppress
+from dataclasses import replace
 
 from ._drivers import NotAdmitted, Statement, diagnose
+from ._errors import IntentReused
 from ._guard import Guard
 from ._guard_postgres import (
     ADMIT,
@@ -26,14 +29,32 @@ from ._guard_postgres import (
     admit_values,
 )
 from ._one_statement import require_one_statement
+from ._statement_digest import statement_digest
 from ._transactions import Admitted
-from ._write import Executed, Write
+from ._write import NO_PAYLOAD, Executed, Write
 
 
 async def execute(guard: Guard, write: Write, statement: Statement) -> Executed:
     require_one_statement(guard.driver.text_of(statement.sql))
+    driver, lease = guard.driver, guard.lease
+    if write.intent is None or write.payload is not None or lease.is_task_intent(write.intent):
+        return await _execute(guard, write, statement)
+    digest = statement_digest(driver.content_of(statement.sql), statement.params)
+    guard.records_reuse = False
+    with suppress(IntentReused):
+        return await _execute(guard, replace(write, statement_digest=digest), statement)
+    # The intent may be stored without a payload, as by `Grant.transaction` or by version 0.2.
+    guard = type(guard)(driver, lease)
+    return await _in_transaction(guard, replace(write, statement_digest=NO_PAYLOAD), statement)
+
+
+async def _execute(guard: Guard, write: Write, statement: Statement) -> Executed:
     if await _can_pipeline(guard) and (executed := await _pipeline(guard, write, statement)):
         return executed
+    return await _in_transaction(guard, write, statement)
+
+
+async def _in_transaction(guard: Guard, write: Write, statement: Statement) -> Executed:
     async with guard.transaction(write) as admission:
         if admission.replayed:
             return Executed(True, admission.revision, admission.outcome)
@@ -44,8 +65,8 @@ async def execute(guard: Guard, write: Write, statement: Statement) -> Executed:
 async def _can_pipeline(guard: Guard) -> bool:
     """Whether the write needs nothing of this process between its admission and its commit.
 
-    A step must ask the cluster for a higher attempt, and an attempt that its job system gives up
-    must roll back. A wait for one of the grant's open transactions must be bounded (`_fence_wait`).
+    An attempt that its job system gives up must roll back. A wait for one of the grant's open
+    transactions must be bounded (`_fence_wait`).
     """
     driver, lease, cluster = guard.driver, guard.lease, guard.lease.cluster
     return (
@@ -54,7 +75,7 @@ async def _can_pipeline(guard: Guard) -> bool:
         and not cluster.courier.is_due(
             route, await cluster.follow_chain(driver.result), commits=True
         )
-        and not lease.is_step
+        and (lease.waives_barriers or cluster.courier.databases[route] in lease.fenced_databases)
         and not (lease.attempt and lease.attempt.limit)
         and not lease.transactions.any_interactive()
     )
@@ -92,6 +113,9 @@ async def _pipeline(guard: Guard, write: Write, statement: Statement) -> Execute
         admitted.end()
         lease.on_transaction_end()
     lease.routes.add(route)
+    use = lease.use_of(write, lease.cluster.courier.databases[route])
+    if use is not None and write.statement_digest is None:
+        use.remember()
     return Executed(False, revision, None, *result)
 
 

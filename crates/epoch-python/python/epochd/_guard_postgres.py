@@ -20,7 +20,7 @@ from ._errors import (
 )
 from ._fence_wait import wait_for_fence
 from ._guard import REFUSED, ROLLED_BACK, Guard, KeysImported
-from ._transactions import TransactionIdentity
+from ._transactions import TransactionIdentity, name_of
 from ._write import Admission, Write
 
 #: The lowest schema version (step) of the guard that these calls need. Functions of later steps are
@@ -74,12 +74,13 @@ _FAIL_AT_COMMIT = (
 _HAS_WRITTEN = """SELECT pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL
     OR EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = 'epochd_refused')"""
 
-# Lowers the time-out for this transaction only. A setting of 0 means no time-out.
-_LIMIT_IDLE_TIME = """SELECT pg_catalog.set_config(name, CAST(CAST(:ms AS integer) AS text), true)
-    FROM (VALUES ('idle_in_transaction_session_timeout')) AS setting (name)
-    WHERE pg_catalog.date_part('epoch', CAST(pg_catalog.current_setting(name) AS interval)) * 1000
-        NOT BETWEEN 1 AND CAST(:ms AS integer)"""
-_TIMEOUT_MS_MAX = 2**31 - 1
+# Whether a database is one that had a barrier under another identity. That is so if the server has
+# restarted since the grant, or if it is a standby that has the barrier's fence. An epoch is a time,
+# in 1/1024 ms.
+_HAD_BARRIER = """SELECT pg_catalog.pg_postmaster_start_time()
+        > pg_catalog.to_timestamp(CAST(:epoch AS bigint) / 1024000.0)
+    OR EXISTS (SELECT FROM {schema}.fences
+        WHERE scope = CAST(:scope AS text) AND epoch >= CAST(:epoch AS bigint))"""
 
 #: The messages of `NotReady`. The SQLSTATE of the failed call to the guard selects the message.
 _NOT_INSTALLED = "the guard is not installed in schema {schema}; run `epochctl guard install`"
@@ -136,20 +137,43 @@ class PostgresGuard(Guard):
 
     async def _admit(self, write: Write) -> Admission:
         self._marks = self._is_block and self.driver.can_mark()
+        self._set = self._found = None
+        if write.needs_barrier and not self.lease.waives_barriers:
+            await self._require_barrier()
         replayed, revision, outcome = await self._present("admit", ADMIT, **admit_values(write))
         return Admission(replayed, revision, None if outcome is None else bytes(outcome))
 
-    async def _limit_idle_time(self, seconds: float) -> None:
-        # The guard ends a stalled transaction only for a higher epoch. Without this limit, a paused
-        # attempt would keep the fence locked against its own retry. The extra second lets a worker
-        # that is merely late roll back by itself.
-        ms = min(int((max(seconds, 0) + 1) * 1000), _TIMEOUT_MS_MAX)
-        await self.driver.row(_LIMIT_IDLE_TIME, {"ms": ms})
+    async def _require_barrier(self) -> None:
+        """Raises unless this database has had a barrier. That usually takes no query of its own."""
+        lease, route = self.lease, await self.driver.route()
+        databases = lease.cluster.courier.databases
+        if databases.get(route) in lease.fenced_databases:
+            return
+        database = (await self._set_certificate())[1].database
+        if database in lease.fenced_databases:
+            return
+        if name_of(database) not in map(name_of, lease.fenced_databases.copy()):
+            raise self._no_barrier()
+        values = {"scope": lease.arguments.scope, "epoch": lease.first_epoch}
+        if await self._row(_HAD_BARRIER.format(schema=lease.cluster.schema), values) != (True,):
+            raise self._no_barrier()
+        lease.fenced_databases.add(database)
+
+    async def _begin_try(self) -> None:
+        await self.driver.run("SAVEPOINT epochd_try")
+
+    async def _end_try(self, *, is_refused: bool) -> None:
+        if is_refused:
+            await self.driver.run("ROLLBACK TO epochd_try")
+            # The rollback has undone any import of keys.
+            self._chain = self._delivered = None
+        await self.driver.run("RELEASE epochd_try")
 
     async def _finish(self, intent: str, outcome: bytes) -> None:
         await self._call(_FINISH, scope=self.lease.arguments.scope, intent=intent, outcome=outcome)
 
     async def _advance(self) -> bool:
+        self._set = self._found = None
         return bool((await self._present("advance", _ADVANCE, scope=self.lease.arguments.scope))[0])
 
     async def _is_intact(self) -> bool:
@@ -221,7 +245,6 @@ class PostgresGuard(Guard):
         A new trust bundle, a challenge or a wait for the fence takes more.
         """
         route = await self.driver.route()
-        self._set = self._found = None
         try:
             await self._deliver_bundles(route)
             answer = await self._call_at_once(route, f"{name}_at_once{arguments}", values)
@@ -234,7 +257,7 @@ class PostgresGuard(Guard):
             raise
         *row, self._transaction_id, database, backend = answer
         self.identity = TransactionIdentity(database, backend)
-        self.lease.cluster.courier.databases[route] = database
+        self.database = self.lease.cluster.courier.databases[route] = database
         # Cache this connection or engine only if its guard has all optional functions. An older
         # guard is probed on each call, because it may be upgraded while the grant is held.
         if self._found is None or all(self._found[0]):

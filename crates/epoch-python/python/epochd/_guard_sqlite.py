@@ -23,7 +23,7 @@ _IS_OPEN = "SELECT 1 FROM main.epoch_admission"
 _HAS_PROTECTED_TABLE = r"""SELECT 1 FROM main.sqlite_schema
     WHERE type = 'trigger' AND name LIKE 'epoch\_protect\_%' ESCAPE '\'"""
 _FINISH = """UPDATE main.epoch_intent SET outcome = :outcome
-    WHERE scope = :scope AND intent = :intent AND epoch = :epoch AND length(outcome) = 0"""
+    WHERE scope = :scope AND intent = :intent AND epoch >= :epoch AND length(outcome) = 0"""
 _FAIL_AT_COMMIT = (
     """CREATE TEMP TABLE epochd_refused (id INTEGER PRIMARY KEY,
         parent REFERENCES epochd_refused DEFERRABLE INITIALLY DEFERRED)""",
@@ -145,6 +145,8 @@ class SqliteGuard(Guard):
         self._scope, self._operation = write.scope, "write"
         certificate = await self._verify()
         await self._lock_unless_nested()
+        if write.needs_barrier and not self.lease.waives_barriers:
+            await self._require_barrier()
         if not self._owns_transaction:
             await self._require_writable_tables()
         keys = {"scope": write.scope, "intent": write.intent, "now": now_ms()}
@@ -168,13 +170,23 @@ class SqliteGuard(Guard):
             await self._raise_fence(certificate)
         if is_replay and recorded is not None:
             return Admission(True, recorded[2], recorded[1] or None)
-        await self._record_write(write, revision + 1)
+        await self._record_write(write, revision + 1, certificate.fence()[1])
         return Admission(False, revision + 1)
+
+    async def _require_barrier(self) -> None:
+        """Raises unless this database has had a barrier. One in memory is known by its fence."""
+        lease = self.lease
+        if self.identity is not None and self.database in lease.fenced_databases:
+            return
+        fence = await self.driver.row(SQL["READ_FENCE"], {"scope": lease.arguments.scope})
+        if not lease.fenced_databases or fence is None or fence[1] < lease.first_epoch:
+            raise self._no_barrier()
 
     async def _lock_unless_nested(self) -> None:
         main = await self.driver.row("PRAGMA database_list")
         # A database in memory has no file.
         if main is not None and (file := main[2]):
+            self.database = file
             connection_id = await self.driver.connection_id()
             self.identity = TransactionIdentity(file, connection_id)
             around = self.lease.transactions.apart_from(connection_id).around_caller()
@@ -188,12 +200,11 @@ class SqliteGuard(Guard):
                 "before your commit; use `with grant.transaction(connection):`"
             )
 
-    async def _record_write(self, write: Write, revision: int) -> None:
+    async def _record_write(self, write: Write, revision: int, epoch: int) -> None:
         """Records the intent and the revision, and deletes some expired intents and scopes."""
         values = {"scope": write.scope, "revision": revision, "now": now_ms()}
         if write.intent is not None:
             intent = {"intent": write.intent, "payload": write.digest, "outcome": b""}
-            epoch = self.lease.rank()[1]
             await self.driver.run(SQL["RECORD_INTENT"], {**values, **intent, "epoch": epoch})
         await self.driver.run(SQL["NOTE_WRITE"], values)
         await self.driver.run(SQL["SWEEP"], values)
@@ -205,7 +216,7 @@ class SqliteGuard(Guard):
                 "are stored; store less",
                 {"reason": "TOO_LARGE"},
             )
-        scope, epoch = self.lease.arguments.scope, self.lease.rank()[1]
+        scope, epoch = self.lease.arguments.scope, self.lease.first_epoch
         values = {"scope": scope, "intent": intent, "epoch": epoch, "outcome": outcome}
         is_open = await self.driver.sqlite_is_in_transaction()
         if not is_open or not await self.driver.run(_FINISH, values):

@@ -8,13 +8,13 @@ from collections.abc import Coroutine, Sequence
 from types import TracebackType
 from typing import Any, Callable, TypeVar, cast
 
-from ._attempt import Attempt
+from ._attempt import Attempt, replacement
 from ._barriers import end_reads, end_reads_async, raise_barriers, raise_barriers_async
 from ._calls import awaitable
 from ._canceller import Canceller
 from ._current import set_current, unset_current
 from ._drivers import is_disconnect
-from ._errors import ABORTED, GrantLost, Superseded, UsageError
+from ._errors import ABORTED, AttemptReplaced, GrantLost, Superseded, UsageError
 from ._gateway.ending import raise_ending
 from ._grant import Grant
 from ._lease import Lease, release, release_async, wait_for_all, wait_for_all_async
@@ -202,21 +202,34 @@ def _attempt_to_ask(lease: Lease) -> Attempt | None:
     """If the grant was lost, returns its attempt. Otherwise returns None.
 
     The caller must ask the cluster whether a higher attempt has replaced that attempt. The worker
-    alone cannot distinguish a replacement from an expiry.
+    alone cannot distinguish a replacement from an expiry. A step's loss names its cause already.
     """
-    if lease.attempt is None or not lease.granted.done() or lease.granted.exception():
+    if lease.is_step or not lease.granted.done() or lease.granted.exception():
         return None
     return None if lease.real_loss() is None else lease.attempt
 
 
 def _raise_replacement(lease: Lease, error: BaseException | None) -> None:
-    """Raises `AttemptReplaced` if a higher attempt caused the loss of the grant.
+    """Raises `AttemptReplaced` if a higher attempt or a later step caused the loss of the grant.
 
     `IncarnationVoid` and `EpochForked` are left as they are.
     """
+    if lease.is_step:
+        _raise_step_replacement(lease, error)
     attempt = lease.attempt
     if attempt and attempt.replaced_by is not None and type(error) in (GrantLost, Superseded):
         raise attempt.replacement(error) from error
+
+
+def _raise_step_replacement(lease: Lease, error: BaseException | None) -> None:
+    was_granted = lease.granted.done() and lease.granted.exception() is None
+    cause = lease.real_loss() if was_granted else error
+    if not isinstance(cause, AttemptReplaced):
+        return
+    if lease.attempt is not None and (cause.replaced_by or 0) > lease.attempt.number:
+        lease.attempt.replaced_by = cause.replaced_by
+    if type(error) in (GrantLost, Superseded):
+        raise replacement(cause.args[0], cause.detail, error) from error
 
 
 def _raise_explained_loss(

@@ -28,11 +28,13 @@ from ._errors import (
     translated,
 )
 from ._gateway.block_calls import BlockCalls
+from ._intents import IntentUse, block_numbers
 from ._reply import Reply
 from ._session import POLL_MS_LAST, RELEASE_SECONDS, Session, sessions_of, when_closed
-from ._settings import Duration, GrantArguments, seconds
+from ._settings import Duration, GrantArguments, seconds, text
 from ._threads import Caller, caller, refuse_eventlet
 from ._transactions import TransactionIdentity, Transactions
+from ._write import Write
 
 #: If a call was started inside a SQLite transaction that another task or thread may end, the call
 #: waits this long for that transaction. The wait is bounded because a deadlock cannot be detected.
@@ -54,16 +56,30 @@ class Lease:
 
     _session: Session
 
+    #: The epoch with which the block began. Only a step moves on to later ones.
+    first_epoch: int
+
     def __init__(
-        self, cluster: Cluster, arguments: GrantArguments, attempt: Attempt | None
+        self,
+        cluster: Cluster,
+        arguments: GrantArguments,
+        attempt: Attempt | None,
+        *,
+        waives_barriers: bool,
     ) -> None:
         refuse_eventlet()
         if attempt is not None:
-            attempt.begin_grant(cluster)
-            arguments = dataclasses.replace(arguments, task=attempt.task, attempt=attempt.number)
+            attempt.require_current()
+            arguments = _in_attempt(arguments, attempt)
+            if arguments.step is None:
+                attempt.add_cluster(cluster)
+        #: The attempt that encloses the block. In a step, it does not name the grant's task.
         self.attempt = attempt
         self.cluster = cluster
         self.arguments = arguments
+        #: Whether the application reads only inside guarded transactions, and so needs no barrier.
+        self.waives_barriers = waives_barriers
+        self._number = next(block_numbers)
         #: If this block resumed a grant that was kept for open transactions, this holds the
         #: transactions that earlier blocks had admitted.
         self.earlier = Transactions()
@@ -127,20 +143,47 @@ class Lease:
         return self._outlived
 
     @property
-    def is_resumed(self) -> bool:
-        return self.arguments.handle is not None
+    def is_step(self) -> bool:
+        """Whether this block has resumed a detached grant."""
+        return self.arguments.step is not None
 
     @property
-    def is_step(self) -> bool:
-        """Whether this block is one attempt of a step. All those attempts share the epoch."""
-        return self.is_resumed and self.attempt is not None
+    def task(self) -> str | None:
+        with translated():
+            return self._session.native.task() if self.is_step else self.arguments.task
+
+    def task_intent(self, name: str) -> str:
+        if self.task is None:
+            raise UsageError(
+                f"the grant of {self.arguments.scope!r} has no task; give task= and attempt=, or "
+                "take it inside epochd.attempt() or a Temporal worker with EpochdPlugin. A plain "
+                "thread inherits no task, and a local activity has none"
+            )
+        with translated():
+            return _native.task_intent(self.task, text("step", name))
+
+    def is_task_intent(self, intent: str) -> bool:
+        return self.task is not None and intent.startswith(self.task_intent(""))
+
+    def use_of(self, write: Write, database: str) -> IntentUse | None:
+        """Returns the write's use of its intent, or None if its payload tells actions apart."""
+        if write.intent is None:
+            return None
+        user: object = self._number
+        if not self.is_task_intent(write.intent):
+            if write.payload is not None:
+                return None
+        elif self.attempt is not None and not self.is_step:
+            user = self.attempt.intent_user
+        return IntentUse(user, database, write.scope, write.intent)
 
     def require_granted(self) -> None:
         """Waits for the scope, and raises if it was not granted."""
         try:
             self.granted.result()
         except AttemptReplaced as refusal:
-            assert self.attempt is not None
+            if self.attempt is None or self.is_step:
+                raise
             self.attempt.replaced_by = refusal.replaced_by
             raise self.attempt.replacement(refusal) from None
         except ScopeHeld as held:
@@ -156,7 +199,7 @@ class Lease:
                     "asyncio.gather starts new tasks, and so does wait_for before Python 3.12"
                 )
             elif any(
-                step.is_step and step.attempt is self.attempt
+                step.is_step and self.attempt and step.attempt is self.attempt
                 for step in held_leases()
                 if step.arguments.scope == self.arguments.scope
             ):
@@ -172,6 +215,7 @@ class Lease:
                 # SystemExit ends a daemon thread without printing a traceback.
                 raise SystemExit from None
             raise
+        self.first_epoch = self.rank()[1]
         if self.attempt is not None:
             self.attempt.watch(self._outlive)
             if self.outlived is not None:
@@ -221,8 +265,13 @@ class Lease:
 
     @property
     def barriers(self) -> list[object]:
-        """The barriers that have committed under this epoch, also in an earlier block."""
+        """The barriers that have committed under this grant, also in an earlier block."""
         return self._session.barriers
+
+    @property
+    def fenced_databases(self) -> set[str]:
+        """The databases (see `TransactionIdentity`) that have had a barrier under this grant."""
+        return self._session.fenced_databases
 
     @property
     def routes(self) -> weakref.WeakSet[object]:
@@ -250,6 +299,10 @@ class Lease:
         with translated():
             return self._session.native.rank()
 
+    def run_id(self) -> str:
+        with translated():
+            return self._session.native.run_id()
+
     def certificate(self) -> str:
         with translated():
             return self._session.native.certificate()
@@ -274,6 +327,34 @@ class Lease:
 
     def certify(self) -> Future[str]:
         return self._session.certify()
+
+    def follow(self, refused_epoch: int) -> Reply:
+        """Moves a step on to the run's current epoch, after a guard has refused `refused_epoch`.
+
+        The reply is empty if the refusal stands. Otherwise the caller repeats its call.
+        """
+        reply = Reply()
+
+        def refuse() -> None:
+            # Keep this cause, which the guard's refusal would otherwise hide.
+            if isinstance(loss := self.real_loss(), AttemptReplaced):
+                self.lose(loss)
+            reply.settle()
+
+        def decide() -> None:
+            if followed.exception() is None and self.rank()[1] > refused_epoch:
+                reply.settle("followed")
+            else:
+                refuse()
+
+        if not self.is_step:
+            reply.settle()
+        elif self.loss() is not None:
+            refuse()
+        else:
+            followed = self._session.follow(refused_epoch)
+            followed.then(decide)
+        return reply
 
     def answer(self, challenge: str) -> Future[str]:
         """Requests a certificate that answers a guard's challenge.
@@ -387,12 +468,12 @@ class Lease:
         for session in sessions:
             session.review()
             is_callers = session.caller == caller and session.is_kept_for(self.cluster)
-            is_wanted = not self._has_left and not self.is_resumed
+            is_wanted = not self._has_left and not self.is_step
             if is_callers and is_wanted and not self._is_other_attempt(session):
                 self._take_over(session)
                 return
         # A resume acquires nothing, so no release can be in its way.
-        closing = [each for each in sessions if each.is_ended and not self.is_resumed]
+        closing = [each for each in sessions if each.is_ended and not self.is_step]
         if not closing:
             self._acquire(caller, is_exit_handler)
             return
@@ -493,6 +574,14 @@ class Lost:
 
     def __repr__(self) -> str:
         return f"<epochd.Lost {self.is_set()}>"
+
+
+def _in_attempt(arguments: GrantArguments, attempt: Attempt) -> GrantArguments:
+    """Gives a new grant the attempt's task and number, and a step the default of its number."""
+    if (step := arguments.step) is None:
+        return dataclasses.replace(arguments, task=attempt.task, attempt=attempt.number)
+    numbered = dataclasses.replace(step, attempt=step.attempt or attempt.number)
+    return dataclasses.replace(arguments, step=numbered)
 
 
 def held_leases() -> list[Lease]:

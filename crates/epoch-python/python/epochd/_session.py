@@ -54,6 +54,8 @@ class Session:
         self.transactions = Transactions()
         #: The barriers that have committed under this grant.
         self.barriers: list[object] = []
+        #: The databases in which those barriers, or `Grant.advance`, have committed.
+        self.fenced_databases: set[str] = set()
         #: The connections and engines on which an up-to-date guard has accepted this grant.
         self.routes: weakref.WeakSet[object] = weakref.WeakSet()
         #: A loss that the cluster did not report, such as a guard's refusal.
@@ -79,7 +81,12 @@ class Session:
         # Keep this native client, because `cluster.native` changes when a test cluster starts.
         self._client = cluster.native
         with translated():
-            self._client.hold(self.native, arguments, (granted, lost, closed))
+            if arguments.handle is None or arguments.step is None:
+                self._client.hold(self.native, arguments, (granted, lost, closed))
+            else:
+                self._client.resume(
+                    self.native, arguments.handle, arguments.step, (granted, lost, closed)
+                )
         self.endpoints = cluster.endpoints
         _open.setdefault(arguments.scope, set()).add(self)
         self.closed.then(self._follow_close)
@@ -105,6 +112,14 @@ class Session:
         with translated():
             self.cluster.native.certify(self.native, ticket)
         return certificate
+
+    def follow(self, refused_epoch: int) -> Reply:
+        """Asks the cluster for the run's current epoch, unless the lease has a newer one."""
+        self.make_aware()
+        ticket, followed = calls().expect()
+        with translated():
+            self.cluster.native.follow(self.native, refused_epoch, ticket)
+        return followed
 
     def resume(self) -> None:
         """Hands the kept session to a new block."""

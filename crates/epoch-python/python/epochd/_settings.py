@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -23,6 +24,8 @@ _SECONDS_MAX = 24 * 3600
 _FILE_BYTES_MAX = 1 << 20
 #: Each signature comes from a voter, and a cluster has at most this many voters.
 _SIGNATURES_MAX = 9
+#: The highest attempt and the highest position of a step. JSON holds no larger whole number.
+_NUMBER_MAX = 2**53 - 1
 
 
 @dataclass(frozen=True)
@@ -60,6 +63,17 @@ class VerifierSettings:
 
 
 @dataclass(frozen=True)
+class Step:
+    """The arguments of `Client.resume` that place a step in its run."""
+
+    number: int
+    attempt: int | None
+    beside_from: int | None
+    given_up: list[int]
+    holder: str | None
+
+
+@dataclass(frozen=True)
 class GrantArguments:
     """The arguments of `Client.grant` or `Client.resume`. Durations are seconds."""
 
@@ -76,6 +90,8 @@ class GrantArguments:
     attempt: int | None = None
     #: The handle of a grant to resume. The terms that it was acquired with then apply.
     handle: str | None = field(default=None, repr=False)
+    #: The step that resumes `handle`.
+    step: Step | None = None
 
 
 def seconds(name: str, value: Duration, least: float = 0, days_max: int = 1) -> float:
@@ -118,6 +134,32 @@ def whole(name: str, value: object, least: int, most: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= most:
         raise UsageError(f"{name}={value!r} must be a whole number from {least} to {most}")
     return value
+
+
+def position(name: str, value: object) -> int:
+    return whole(name, value, 1, _NUMBER_MAX)
+
+
+def attempt_number(value: object) -> int:
+    """Validates an attempt's number, which may be text from a variable or a message attribute."""
+    if isinstance(value, str) and re.fullmatch(r"\s*\d{1,20}\s*", value):
+        value = int(value.strip())
+    if value == 0:
+        raise UsageError("attempts count from 1; if the job system counts retries from 0, add 1")
+    return whole("attempt", value, 1, _NUMBER_MAX)
+
+
+def holder(value: object) -> str | None:
+    if value == "":
+        raise UsageError("holder is empty; give a name, or leave it out")
+    return None if value is None else text("holder", value)
+
+
+def pin(given: str | Iterable[str] | None) -> str | None:
+    """Returns the pins in `given`, or else those in `EPOCH_PIN`, as one comma-separated text."""
+    if given is None:
+        return os.environ.get("EPOCH_PIN", "").strip() or None
+    return ",".join(texts("pin", given)).strip()
 
 
 def scope(value: object) -> str:

@@ -25,6 +25,11 @@ class TransactionIdentity(NamedTuple):
     backend: int
 
 
+def name_of(database: str) -> str:
+    """Returns a PostgreSQL database's name. Its identity also has its server's start time."""
+    return database.rpartition(" ")[0]
+
+
 class Admitted:
     """An admitted transaction.
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
@@ -80,7 +79,6 @@ class Verifier:
         cert: Path | None = None,
         key: Path | None = None,
     ) -> None:
-        pins = os.environ.get("EPOCH_PIN", "") if pin is None else pin
         self._settings = VerifierSettings(
             cluster=Settings(
                 endpoints=_settings.endpoints(endpoints),
@@ -90,7 +88,7 @@ class Verifier:
                 token_file=None,
                 ca=_settings.pem_file("ca", ca),
                 identity=_settings.identity(cert, key),
-                pin=",".join(_settings.texts("pin", pins)).strip() or None,
+                pin=_settings.pin(pin) or None,
             ),
             audience=None if audience is None else text("audience", audience),
             signatures=_settings.signatures(signatures),

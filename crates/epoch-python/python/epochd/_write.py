@@ -9,6 +9,9 @@ from typing import Any
 from . import _native, _settings
 from ._errors import UsageError, translated
 
+#: The digest that a guard stores for an intent without a payload.
+NO_PAYLOAD = hashlib.sha256().digest()
+
 
 @dataclass(frozen=True)
 class Admission:
@@ -39,6 +42,10 @@ class Write:
     intent: str | None
     payload: bytes | str | None
     expected_revision: int | None
+    #: The digest that `Grant.execute` presents in place of a missing payload's.
+    statement_digest: bytes | None = None
+    #: False if this package makes the reads that the write depends on, and fences them itself.
+    needs_barrier: bool = True
 
     def __post_init__(self) -> None:
         if self.intent is not None:
@@ -52,7 +59,8 @@ class Write:
 
     @property
     def digest(self) -> bytes:
-        return hashlib.sha256(as_bytes("payload", self.payload or b"")).digest()
+        payload = as_bytes("payload", self.payload or b"")
+        return self.statement_digest or hashlib.sha256(payload).digest()
 
 
 def intent_id(value: object) -> str:

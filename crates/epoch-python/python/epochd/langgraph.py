@@ -3,7 +3,7 @@
     with FencedSaver.from_conn_string(url) as saver, client.grant("threads/7"):
         builder.compile(checkpointer=saver).invoke(state, {"configurable": {"thread_id": "7"}})
 
-Each write opens a transaction, calls `Grant.admit` for the thread's scope, and lets LangGraph's own
+Each write opens a transaction, admits it for the thread's scope, and lets LangGraph's own
 saver write in that transaction. LangGraph's tables and format are unchanged.
 
 LangGraph saves from background threads and tasks. These find the graph's grant in a copy of the
@@ -175,7 +175,7 @@ class FencedSaver(PostgresSaver):
             if first:
                 db.execute(first)
             for scope, grant in owned:
-                grant.admit(db, scope=scope)
+                grant._admit_after_read_barriers(db, scope)
             yield db
             _require_connected(db)
 
@@ -322,7 +322,7 @@ class AsyncFencedSaver(AsyncPostgresSaver):
             if first:
                 await db.execute(first)
             for scope, grant in owned:
-                await grant.admit(db, scope=scope)
+                await grant._admit_after_read_barriers(db, scope)
             yield db
             _require_connected(db)
 

@@ -95,6 +95,10 @@ class Driver(ABC):
             return "".join(map(self.text_of, sql))
         return str(sql.as_string(None)) if "SQL" in kinds else "?"
 
+    def content_of(self, sql: Any) -> object:
+        """Returns the application's statement in a form that `statement_digest` takes."""
+        return sql
+
     def can_pipeline(self) -> bool:
         """Whether `pipeline` works on this connection now. The connection must be idle."""
         return False

@@ -69,6 +69,12 @@ class SqlAlchemy(Driver):
         is_text = isinstance(sql, (sqlalchemy.TextClause, sqlalchemy.TextualSelect, sqlalchemy.DDL))
         return str(sql) if is_text else super().text_of(sql)
 
+    def content_of(self, sql: Any) -> object:
+        if isinstance(sql, str):
+            return sql
+        compiled = sql.compile(dialect=self._bind.dialect)
+        return str(compiled), compiled.params
+
     async def in_transaction(self) -> bool:
         return bool(self._given.in_transaction())
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import IO, Any
 
 from .. import _native
 from .._calls import log
-from .._errors import Error, GrantLost, Refused, UsageError
+from .._errors import Error, GrantLost, Refused, Superseded, Unavailable, UsageError
 from .._lease import Lease
 from .._settings import Duration, Path, text
 from .._verify import verified
@@ -54,7 +54,7 @@ class Objects(ObjectReader):
         A `Path` or a binary file is streamed. A seekable file must be at its start.
         """
         write = Write(self._scope, intent, None, expected_revision)
-        return await self._write(write, [key], chunks_of(content), size_of(content))
+        return await self._write(write, [key], _readings(content), size_of(content))
 
     async def _put_many(
         self,
@@ -100,9 +100,13 @@ class Objects(ObjectReader):
 
     async def _advance(self) -> bool:
         """Raises the fence, so that no earlier holder writes again. Returns whether it rose."""
+
+        async def send(certificate: _native.Certificate) -> Any:
+            start = partial(self._store._open().advance, certificate)
+            return await call(start, None if self._lease.loss() else self._lease)
+
         with self._held():
-            start = partial(self._store._open().advance, await verified(self._lease, result))
-            has_risen = await call(start, None if self._lease.loss() else self._lease)
+            has_risen = await self._following(send)
         if self._store not in self._lease.barriers:
             self._lease.barriers.append(self._store)
         return bool(has_risen)
@@ -129,7 +133,7 @@ class Objects(ObjectReader):
         self,
         write: Write,
         keys: Sequence[str],
-        source: Chunks | None = None,
+        sources: Iterator[Chunks] | None = None,
         size: int | None = None,
     ) -> Admission:
         keys = [text("key", key) for key in keys]
@@ -138,7 +142,7 @@ class Objects(ObjectReader):
             arguments = certificate, size, keys, write.intent, expected
             return partial(self._store._open().write, *arguments)
 
-        return await self._admit(write, str(keys), start, source)
+        return await self._admit(write, str(keys), start, sources)
 
     async def _write_batch(self, write: Write, what: str, parts: Any) -> Admission:
         def start(certificate: _native.Certificate, expected: int | None) -> Start:
@@ -151,17 +155,20 @@ class Objects(ObjectReader):
         write: Write,
         what: str,
         start: _StartWrite,
-        source: Chunks | None = None,
+        sources: Iterator[Chunks] | None = None,
         is_bulk: bool = False,
     ) -> Admission:
+        async def send(certificate: _native.Certificate) -> Any:
+            # A lost grant's write is still sent, with a revision that cannot match. It stores
+            # nothing, but the store reports whether its intent took effect earlier.
+            lease = None if self._lease.loss() else self._lease
+            expected = write.expected_revision if lease else _NO_REVISION
+            source = None if sources is None else next(sources)
+            return await call(start(certificate, expected), lease, source, is_bulk=is_bulk)
+
         try:
             with self._held(write.intent):
-                certificate = await verified(self._lease, result)
-                # A lost grant's write is still sent, with a revision that cannot match. It stores
-                # nothing, but the store reports whether its intent took effect earlier.
-                lease = None if self._lease.loss() else self._lease
-                expected = write.expected_revision if lease else _NO_REVISION
-                accepted = await call(start(certificate, expected), lease, source, is_bulk=is_bulk)
+                accepted = await self._following(send)
         except GrantLost:
             # Log the dropped write, because the caller may be a thread or task whose result nobody
             # checks.
@@ -169,6 +176,16 @@ class Objects(ObjectReader):
                 log.warning("the block of %r ended before its write of %s", self._scope, what)
             raise
         return Admission(accepted["replayed"], accepted["revision"])
+
+    async def _following(self, send: Callable[[_native.Certificate], Awaitable[Any]]) -> Any:
+        """Calls the store. If a step beside this one has raised the epoch, follows and repeats."""
+        while True:
+            certificate = await verified(self._lease, result)
+            try:
+                return await send(certificate)
+            except Superseded:
+                if not await result(self._lease.follow(certificate.fence()[1])):
+                    raise
 
     @contextmanager
     def _held(self, intent: str | None = None) -> Iterator[None]:
@@ -188,6 +205,19 @@ class Objects(ObjectReader):
                 raise loss from None
             raise
         self._lease.check()
+
+
+def _readings(content: Any) -> Iterator[Chunks]:
+    """Yields the chunks of `content` once for each try of its write."""
+    while True:
+        yield chunks_of(content)
+        if hasattr(content, "read"):
+            if not hasattr(content, "seekable") or not content.seekable():
+                raise Unavailable(
+                    "the run has moved to a new epoch during this write, which stored nothing, and "
+                    "its stream cannot be read twice; repeat the write with a new stream"
+                )
+            content.seek(0)
 
 
 def _by_kind(pairs: object) -> tuple[list[tuple[str, bytes]], list[tuple[str, str]]]:

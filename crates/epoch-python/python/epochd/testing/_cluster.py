@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 import os
 from collections.abc import Iterable
 from contextlib import ExitStack
@@ -9,10 +10,11 @@ from time import sleep
 from typing import Any, Callable
 
 from .. import _settings
+from .._client import connect
 from .._cluster import Redirect
 from .._errors import Unavailable, UsageError
 from .._session import Session, all_sessions
-from .._settings import Duration, seconds, texts, whole
+from .._settings import Duration, GrantArguments, seconds, texts, whole
 from ._database import GuardedDatabase
 from ._programs import PATIENCE_SECONDS, DevProcess, find, run_json
 from ._redirect import apply_variables, redirected
@@ -75,13 +77,17 @@ class Cluster:
         self._end_grant(scope, unaware, end)
 
     def replace(self, scope: str, *, unaware: bool = False) -> None:
-        """Starts the next attempt of the holder's task, which ends the holder's grant.
+        """Starts the next attempt of the holder's task or step, which ends the holder's grant.
 
         The holder must be in this process. The new attempt acquires no scope. `unaware` works as in
         `expire`.
         """
         holders = self._holders(scope, self._epoch_of(scope))
         held = holders[0].arguments if holders else None
+        if held is not None and held.step is not None:
+            # The retry runs in an empty context, outside the holder's attempt.
+            context, stuck = contextvars.Context(), held
+            return self._end_grant(scope, unaware, lambda _: context.run(self._retry_step, stuck))
         if held is None or held.attempt is None:
             raise UsageError(
                 f"no grant with a task holds {scope!r} in this process; to replace another "
@@ -164,6 +170,19 @@ class Cluster:
 
     def __repr__(self) -> str:
         return f"<epochd.testing.Cluster at {','.join(self.endpoints)}>"
+
+    def _retry_step(self, held: GrantArguments) -> None:
+        assert held.handle is not None and held.step is not None
+        step = held.step
+        with connect(self.endpoints, pin=self.pin) as client:
+            retry = client.resume(
+                held.handle,
+                step=step.number,
+                attempt=step.attempt and step.attempt + 1,
+                beside_from=step.beside_from,
+            )
+            with retry:
+                pass
 
     def _require_running(self) -> None:
         if self._is_stopped:

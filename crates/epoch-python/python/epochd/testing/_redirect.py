@@ -13,7 +13,7 @@ from .._cluster import Redirect, redirects
 _OF_A_CLUSTER = re.compile(
     r"EPOCHCTL_(?!BIN$).*|EPOCHD_PIN"
     r"|EPOCH(_(PIN|LEDGER|SCOPE|SESSION|CERT_FILE|LEASE_FILE|PROGRESS_FILE))?"
-    r"|EPOCH_(TASK|ATTEMPT|TASK_INTENT)"
+    r"|EPOCH_(TASK|ATTEMPT|TASK_INTENT|RUN_ID|STEP)"
 )
 
 #: A stack of sets of environment variables. The developer's own set is at the bottom, followed by

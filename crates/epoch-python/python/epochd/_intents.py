@@ -1,0 +1,64 @@
+"""Notices a second action under one intent id, which the guard would skip as a replay.
+
+Without a payload, the guard cannot tell a retry from another action. But one attempt of a job does
+not retry a write that it knows to be stored.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import OrderedDict
+from typing import NamedTuple
+
+from ._errors import IntentReused, upgrade_step
+
+#: How many uses this process remembers. A partition's worker may use intents without end.
+_USES_MAX = 16_384
+_STEP = upgrade_step("Give each action its own intent")
+#: The advice for a write without a payload, whose intent the guard has refused.
+OTHER_STATEMENT = (
+    "execute() takes its statement and parameters as the payload, so if they differ between the "
+    f'retries of one action, give payload="" {_STEP}'
+)
+
+#: Yields a number for each block that uses intents.
+block_numbers = itertools.count()
+#: The uses that are stored, or whose transaction is open. The oldest comes first.
+_uses: OrderedDict[IntentUse, None] = OrderedDict()
+
+
+class IntentUse(NamedTuple):
+    """The use of an intent id by one attempt or block."""
+
+    user: object
+    database: str
+    scope: str
+    intent: str
+
+    def is_known(self) -> bool:
+        return self in _uses
+
+    def remember(self) -> None:
+        _uses[self] = None
+        if len(_uses) > _USES_MAX:
+            _uses.popitem(last=False)
+
+    def forget(self) -> None:
+        _uses.pop(self, None)
+
+    def refusal(self) -> IntentReused:
+        return IntentReused(
+            f"INTENT_REUSED: this worker has already stored a write to {self.scope!r} under the "
+            f"intent {self.intent!r}, so this write would be skipped; give each action its own "
+            f'intent id, as in task_intent("credit") {_STEP}',
+            {"reason": "INTENT_REUSED", "scope": self.scope, "intent": self.intent},
+        )
+
+
+def needs_payload(kind: type) -> str:
+    """Returns the error message for a parameter that `execute` cannot take as a payload."""
+    return (
+        "execute() takes its statement and parameters as the intent's payload, but a "
+        f"{kind.__qualname__} has no form that is equal in every process; give payload= a text "
+        f"that describes this action {_STEP}"
+    )
