@@ -30,13 +30,19 @@ def new_job() -> str:
 
 
 class Api(ThreadingHTTPServer):
-    """A mail API that cannot fence. It also has `/fail`, `/hang`, `/digest` and `/redirect?URL`."""
+    """A mail API that cannot fence.
+
+    It also has `/fail`, `/hang`, `/digest`, `/redirect?URL`, `/order?URL` (303) and `/counter`.
+    """
 
     def __init__(self, outbox: Path) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.outbox = outbox
         self.seen: list[Message] = []
+        #: The method and the path of each request.
+        self.lines: list[str] = []
+        self.counter = b"0"
         self.may_answer = threading.Event()
         #: The HTTP statuses with which the API rejects its next requests.
         self.rejections: list[int] = []
@@ -49,6 +55,7 @@ class _Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         path, _, query = self.path.partition("?")
         self.server.seen.append(self.headers)
+        self.server.lines.append(f"{self.command} {path}")
         if self.server.rejections:
             self.send_error(self.server.rejections.pop(0))
             return
@@ -57,17 +64,20 @@ class _Handler(BaseHTTPRequestHandler):
                 outbox.write(f"{json.loads(body)['to']}\n")
         elif path == "/hang":
             self.server.may_answer.wait(PATIENCE)
+        elif path == "/counter" and body:
+            self.server.counter = body
+        answer = self.server.counter if path == "/counter" else b"{}"
         is_challenged = path == "/digest" and "Authorization" not in self.headers
         self.send_response(
-            401 if is_challenged else {"/fail": 500, "/redirect": 307}.get(path, 200)
+            401 if is_challenged else {"/fail": 500, "/order": 303, "/redirect": 307}.get(path, 200)
         )
         self.send_header("WWW-Authenticate", 'Digest realm="mail", nonce="1", qop="auth"')
         self.send_header("Location", query)
-        self.send_header("Content-Length", "2")
+        self.send_header("Content-Length", str(len(answer)))
         self.end_headers()
-        self.wfile.write(b"{}")
+        self.wfile.write(answer)
 
-    do_GET = do_DELETE = do_POST
+    do_GET = do_PUT = do_DELETE = do_POST
 
 
 class Stage(contextlib.ExitStack):

@@ -1,20 +1,19 @@
-"""Tests MCP clients that are bound to a grant, and when a repeated call counts as a retry."""
+"""Tests MCP clients that are bound to a grant, or that Temporal's activities share."""
 
 from __future__ import annotations
 
 import asyncio
-from types import SimpleNamespace
 from typing import Any
-from unittest import mock
 
 import pytest
 from stage import Stage, long, needs_mcp, new_job
-from support import in_event_loop
+from support import PATIENCE, in_event_loop
 from test_mcp import python_client
 
 import epochd
 
 pytestmark = needs_mcp
+BIND = '"Bind each client to its grant"'
 
 
 @pytest.mark.parametrize("library", ["mcp", pytest.param("fastmcp", marks=long)])
@@ -33,56 +32,52 @@ async def test_each_view_of_a_shared_client_keeps_its_own_grant(
                 await view.call_tool("send", {"to": "ada"}, meta={"epochd/intent": "one"})
         plain = await shared.session.call_tool("send", {"to": "unbound"})
         assert plain.meta["epochd/reason"] == "CERTIFICATE_INVALID"
-        epochd.fence_tools(shared)
+        with pytest.raises(epochd.UsageError, match=BIND):
+            epochd.fence_tools(shared)
         for view in (for_b, epochd.fence_tools(shared, grant=b)):
             with pytest.raises(epochd.GrantLost, match="released"):
                 await view.call_tool("send", {"to": "after the block"})
         await for_a.call_tool("send", {"to": "grace"})
-        with pytest.raises(epochd.UsageError, match="other settings"):
-            epochd.fence_tools(for_a)
     assert stage.take_mails() == ["ada", "ada", "grace"]
 
 
-ANSWERS: dict[str, dict[str, object]] = {
-    "write": {"epochd/revision": 2},
-    "failure": {"epochd/outcome": "failed"},
-    "read": {},
-    "replay": {"epochd/revision": 1, "epochd/replayed": True},
-    "refusal": {"epochd/reason": "CALL_IN_FLIGHT"},
-}
-
-
-@pytest.mark.parametrize("own_intent", [None, {"epochd/intent": "own"}])
-@pytest.mark.parametrize("began", ["before", "after"])
-@pytest.mark.parametrize("other", [*ANSWERS, "unanswered", "running"])
+@pytest.mark.parametrize("library", ["agents", "mcp", pytest.param("fastmcp", marks=long)])
 @in_event_loop
-async def test_only_what_may_be_a_later_write_ends_a_guessed_retry(
-    client: epochd.Client, other: str, began: str, own_intent: Any
+async def test_activities_share_a_server_but_no_call_takes_another_ones_grant(
+    client: epochd.Client, stage: Stage, library: str
 ) -> None:
-    from epochd._gateway.mcp import call_fenced
-    from epochd._gateway.tools import ToolSettings
+    """As in Temporal's plugin for OpenAI Agents, a task of the first activity makes the server."""
+    from agents.mcp import MCPServerStreamableHttp
+    from temporalio.testing import ActivityEnvironment
 
-    async def intent_of_scale_to_3() -> Any:
-        send = mock.AsyncMock(side_effect=TimeoutError)
-        with pytest.raises(TimeoutError):
-            await call_fenced(settings, "scale", 3, None, send)
-        return send.call_args.kwargs["meta"]["epochd/intent"]
+    (url,) = stage.tools("http", "--intent", "{arguments.to}")
+    server = MCPServerStreamableHttp({"url": url}, client_session_timeout_seconds=PATIENCE)
+    shared: Any = server if library == "agents" else python_client(library, [url])
+    queue: asyncio.Queue[str] = asyncio.Queue()
 
-    async with client.grant(new_job()) as g:
-        settings = ToolSettings(g._lease, 0, "server")
-        answer: asyncio.Future[object] = asyncio.Future()
-        call = asyncio.create_task(
-            call_fenced(settings, "scale", 0, own_intent, lambda **_: answer)
-        )
-        if began == "before":
-            await asyncio.sleep(0)
-        first = await intent_of_scale_to_3()
-        await asyncio.sleep(0)
-        if other in ANSWERS:
-            answer.set_result(SimpleNamespace(meta=ANSWERS[other]))
-            await call
-        elif other == "unanswered":
-            call.cancel()
-            await asyncio.wait([call])
-        is_new = await intent_of_scale_to_3() != first
-    assert is_new == (began == "after" and other not in ("read", "replay", "refusal"))
+    async def factory() -> None:
+        epochd.fence_tools(shared)
+
+    async def consume() -> None:
+        await shared.call_tool("send", {"to": await queue.get()})
+
+    async def first() -> None:
+        async with client.grant(new_job()):
+            await asyncio.create_task(factory())
+            await shared.call_tool("send", {"to": "ada"})
+            consumer = asyncio.create_task(consume())
+            second_activity = asyncio.create_task(ActivityEnvironment().run(second))
+            with pytest.raises(epochd.UsageError, match=BIND):
+                await consumer
+            await second_activity
+
+    async def second() -> None:
+        async with client.grant(new_job()):
+            await shared.call_tool("send", {"to": "ada"})
+            await queue.put("queued")
+
+    async with shared:
+        await ActivityEnvironment().run(first)
+        with pytest.raises(epochd.UsageError, match=BIND):
+            await shared.call_tool("send", {"to": "outside"})
+    assert stage.take_mails() == ["ada", "ada"]

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import copy
 import inspect
 import re
 import socket
 import ssl
 import subprocess
-import sys
-import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -20,9 +19,10 @@ import httpx
 import pytest
 import requests
 from stage import Stage, long, new_job
-from support import PATIENCE, in_event_loop, revoke, until
+from support import PATIENCE, revoke, until
 
 import epochd
+from epochd._gateway.replays import warn_of_failure
 
 CLIENTS = ["httpx.Client", "httpx.AsyncClient", "httpx2.Client", "httpx2.AsyncClient"]
 
@@ -36,6 +36,14 @@ class Http:
         options = {} if module == "requests" else {"follow_redirects": True, "timeout": PATIENCE}
         self.client = getattr(self.library, kind)(**options)
         self._loop = asyncio.new_event_loop()
+
+    def bound(self, gateway: epochd.Gateway, g: epochd.Grant) -> Http:
+        view = copy.copy(self)
+        view.client = gateway.bind(g, self.client)
+        return view
+
+    def get(self, url: str) -> Any:
+        return self.wait(self.client.get(url))
 
     def post(self, url: str, to: str = "ada", **options: Any) -> Any:
         return self.wait(self.client.post(url, json={"to": to}, **options))
@@ -60,15 +68,15 @@ def test_only_the_gateways_origin_gets_the_certificate(
 ) -> None:
     # A recording server replaces the gateway, which would strip the headers under test.
     own, other = stage.api(), stage.api()
-    epochd.Gateway(own.url).fence(http.client)
     with client.grant(new_job(), proof=True) as g:
-        answer = http.post(f"{own.url}/redirect?/redirect?{other.url}/mail")
+        view = http.bound(epochd.Gateway(own.url), g)
+        answer = view.post(f"{own.url}/redirect?/redirect?{other.url}/mail")
         assert [seen["Epoch-Certificate"] for seen in own.seen] == [g.certificate] * 2
         assert own.seen.pop()["Epoch-Proof"] != own.seen.pop()["Epoch-Proof"]
         assert "Epoch-Certificate" not in answer.history[0].request.headers
-        http.post(f"{other.url}/redirect?{own.url}/redirect?/mail")
-        http.post(own.url.replace("127.0.0.1", "localhost"))
-    http.post(own.url)
+        view.post(f"{other.url}/redirect?{own.url}/redirect?/mail")
+        view.post(own.url.replace("127.0.0.1", "localhost"))
+        http.post(own.url)
     assert (len(own.seen), len(other.seen)) == (4, 2)
     assert not [name for seen in own.seen + other.seen for name in seen if "epoch" in name.lower()]
 
@@ -78,33 +86,31 @@ def test_proofs_work_with_auth_and_redirects_and_refusals_are_raised(
 ) -> None:
     api, job, key = stage.api(), new_job(), {"Idempotency-Key": "one"}
     gateway = epochd.Gateway(url := stage.gateway(api.url, "--proof", "--wait", "0s"))
-    gateway.fence(gateway.fence(http.client))
-    assert http.wait(http.client.get(url)).status_code == 200
-    with pytest.raises(epochd.CertificateInvalid):
-        http.post(f"{url}/mail")
-    with client.grant(job), pytest.raises(epochd.CertificateInvalid):
-        http.post(f"{url}/mail")
+    with client.grant(job) as g, pytest.raises(epochd.CertificateInvalid):
+        http.bound(gateway, g).post(f"{url}/mail")
     with client.grant(job, proof=True) as g:
+        view = http.bound(gateway, g)
         digest = getattr(http.library, "DigestAuth", requests.auth.HTTPDigestAuth)
-        assert http.post(f"{url}/digest", auth=digest("me", "secret")).status_code == 200
+        assert view.post(f"{url}/digest", auth=digest("me", "secret")).status_code == 200
         assert api.seen[-1]["Authorization"].startswith("Digest")
-        assert http.post(f"{url}/redirect?/caf%C3%A9%20x").status_code == 200
+        assert view.post(f"{url}/redirect?/caf%C3%A9%20x").status_code == 200
         assert httpx.post(url, headers={"Epoch-Certificate": g.certificate}).status_code == 401
-        http.post(f"{url}/mail", headers=key)
+        view.post(f"{url}/mail", headers=key)
         with pytest.raises(epochd.IntentReused):
-            http.post(f"{url}/mail", "grace", headers=key)
-        leftover = contextvars.copy_context()
+            view.post(f"{url}/mail", "grace", headers=key)
     with pytest.raises(epochd.GrantLost, match="released"):
-        leftover.run(http.post, f"{url}/mail", "after the block")
+        view.post(f"{url}/mail", "after the block")
     with client.grant(job, proof=True, barriers=[gateway]):
         with pytest.raises(epochd.Superseded) as late:
-            leftover.run(http.post, f"{url}/mail", headers=key)
+            view.post(f"{url}/mail", headers=key)
         assert late.value.intent_recorded
-    with pytest.raises(epochd.CallInDoubt) as doubt, client.grant(job, proof=True):
+        assert view.get(url).status_code == 200
+    with pytest.raises(epochd.CallInDoubt) as doubt, client.grant(job, proof=True) as g:
+        view = http.bound(gateway, g)
         for path in ["fail", "mail"]:
             with pytest.raises(epochd.CallInDoubt):
-                http.post(f"{url}/{path}")
-        read = http.wait(http.client.get(url))
+                view.post(f"{url}/{path}")
+        read = view.get(url)
     assert read.status_code == 200
     assert (doubt.value.detail["status"], doubt.value.detail["body"]) == (500, b"{}")
     with pytest.raises(epochd.CallInDoubt), client.grant(job, proof=True, barriers=[gateway]):
@@ -119,7 +125,6 @@ def test_a_time_out_shows_no_certificate_and_its_retry_gets_the_replay(
 ) -> None:
     api, key = stage.api(), {"Idempotency-Key": "one"}
     gateway = epochd.Gateway(url := stage.gateway(api.url, "--proof", "--wait", "0s"))
-    gateway.fence(http.client)
 
     def answer_after_a_refusal() -> None:
         until(
@@ -127,7 +132,8 @@ def test_a_time_out_shows_no_certificate_and_its_retry_gets_the_replay(
         )
         api.may_answer.set()
 
-    with ThreadPoolExecutor() as pool, client.grant(new_job(), proof=True, barriers=[gateway]):
+    with ThreadPoolExecutor() as pool, client.grant(new_job(), proof=True, barriers=[gateway]) as g:
+        http = http.bound(gateway, g)
         with pytest.raises(http.library.ReadTimeout) as late:
             http.post(f"{url}/hang", headers=key, timeout=0.5)
         assert "Epoch-Certificate" not in late.value.request.headers
@@ -137,46 +143,23 @@ def test_a_time_out_shows_no_certificate_and_its_retry_gets_the_replay(
     assert len(api.seen) == 1
 
 
-def test_each_gateway_picks_its_own_of_nested_grants(
-    client: epochd.Client, stage: Stage, http: Http, scope: str
+def test_a_view_of_a_view_has_a_grant_for_each_gateway(
+    client: epochd.Client, stage: Stage, http: Http
 ) -> None:
-    jobs, innermost = stage.api(), stage.api()
-    epochd.Gateway(jobs.url, scope_prefix="jobs/").fence(http.client)
-    epochd.Gateway(innermost.url).fence(http.client)
-    with client.grant(new_job()) as outer, client.grant(scope) as inner:
-        for api, grant in [(jobs, outer), (innermost, inner)]:
-            http.post(api.url)
+    first, second = stage.api(), stage.api()
+    with client.grant(new_job()) as outer, client.grant(new_job()) as inner:
+        view = http.bound(epochd.Gateway(first.url), outer).bound(epochd.Gateway(second.url), inner)
+        for api, grant in [(first, outer), (second, inner)]:
+            view.post(api.url)
             assert api.seen[0]["Epoch-Certificate"] == grant.certificate
-    with pytest.raises(epochd.UsageError, match="another client"):
-        epochd.Gateway(jobs.url).fence(http.client)
 
 
-@in_event_loop
-async def test_threads_and_tasks_share_a_client(client: epochd.Client, stage: Stage) -> None:
-    api, together = stage.api(), threading.Barrier(4)
-    gateway = epochd.Gateway(api.url)
-    session = stage.enter_context(gateway.fence(requests.Session()))
-
-    shared = gateway.fence(httpx.AsyncClient())
-
-    async def work() -> None:
-        async with client.grant(new_job()) as g:
-            await asyncio.to_thread(together.wait, PATIENCE)
-            await shared.post(api.url, headers={"Wanted": g.certificate})
-            await asyncio.to_thread(session.post, api.url, headers={"Wanted": g.certificate})
-
-    async with shared:
-        await asyncio.gather(*(work() for _ in range(4)))
-    assert [seen["Epoch-Certificate"] == seen["Wanted"] for seen in api.seen] == [True] * 8
-
-
-@pytest.mark.parametrize("is_fenced", [False, True])
 def test_each_view_of_a_shared_client_keeps_its_own_grant(
-    client: epochd.Client, stage: Stage, http: Http, is_fenced: bool
+    client: epochd.Client, stage: Stage, http: Http
 ) -> None:
     own, other = stage.api(), stage.api()
     gateway = epochd.Gateway(own.url)
-    shared = gateway.fence(http.client) if is_fenced else http.client
+    shared = http.client
     shared.headers["Job"] = "any"
     with client.grant(new_job()) as a, client.grant(new_job()) as b:
         for_a = gateway.bind(a, shared)
@@ -189,7 +172,7 @@ def test_each_view_of_a_shared_client_keeps_its_own_grant(
         assert [(seen["Epoch-Certificate"], seen["Job"]) for seen in own.seen + other.seen] == [
             (b.certificate, "b"),
             (a.certificate, "any"),
-            (b.certificate if is_fenced else None, "any"),
+            (None, "any"),
             (None, "any"),
         ]
     with pytest.raises(epochd.UsageError, match="is no grant"):
@@ -208,30 +191,85 @@ def test_a_bound_client_writes_nothing_after_its_block(
     assert stage.take_mails() == ["ada"]
 
 
-def test_an_unbound_client_warns_once_of_an_unrelated_grant(
-    client: epochd.Client,
-    stage: Stage,
-    caplog: pytest.LogCaptureFixture,
-    monkeypatch: pytest.MonkeyPatch,
+def test_two_jobs_behind_one_queue_each_send_their_mail(
+    client: epochd.Client, stage: Stage, http: Http
 ) -> None:
-    monkeypatch.setattr("epochd._gateway.source._has_warned", False)
-    gateway = epochd.Gateway(stage.api().url)
-    session = stage.enter_context(gateway.fence(requests.Session()))
-    with client.grant(new_job()):
+    gateway = epochd.Gateway(url := stage.gateway(stage.api().url, "--intent", "{body.to}"))
+    for unbound in [lambda: gateway.fence(http.client), lambda: _with_prefix(url)]:
+        with pytest.raises(epochd.UsageError, match='"Bind each client to its grant"'):
+            unbound()
+    with client.grant(new_job()) as a:
         queues_consumer = contextvars.copy_context()
-        with client.grant(new_job()) as g:
-            session.post(gateway.url)
-            queues_consumer.run(gateway.bind(g, session).post, gateway.url)
-            assert not caplog.text
-            for _ in range(2):
-                queues_consumer.run(session.post, gateway.url)
-    assert caplog.text.count("gateway.bind(g, client)") == 1
+        with client.grant(new_job()) as b:
+            for view in [http.bound(gateway, a), http.bound(gateway, b)]:
+                assert queues_consumer.run(view.post, f"{url}/mail").status_code == 200
+    assert stage.take_mails() == ["ada", "ada"]
+
+
+def _with_prefix(url: str) -> object:
+    options: Any = {"scope_prefix": "jobs/"}
+    return epochd.Gateway(url, **options)
+
+
+def test_a_read_raises_the_fence_so_that_no_update_is_lost(
+    client: epochd.Client, stage: Stage, http: Http
+) -> None:
+    api, job = stage.api(), new_job()
+    gateway = epochd.Gateway(stage.gateway(api.url))
+    url = f"{gateway.url}/counter"
+
+    def put(value: int, **headers: str) -> requests.Response:
+        return requests.put(url, str(value), headers=headers)
+
+    with client.grant(job) as a:
+        # A new gateway checks a grant's first write with the cluster, and later only its fence.
+        signed_by_a = {"Epoch-Certificate": a.certificate}
+        put(0, **signed_by_a).raise_for_status()
+        read_by_a = http.bound(gateway, a).get(url).json()
+    with client.grant(job) as b:
+        view = http.bound(gateway, b)
+        read_by_b = view.get(url).json()
+        late = put(read_by_a + 1, **signed_by_a)
+        http.wait(view.client.put(url, json=read_by_b + 10))
+    assert (late.headers.get("Epoch-Reason"), api.counter) == ("EPOCH_SUPERSEDED", b"10")
+
+
+def test_a_read_waits_for_the_previous_holders_write(client: epochd.Client, stage: Stage) -> None:
+    api, job = stage.api(), new_job()
+    gateway = epochd.Gateway(url := stage.gateway(api.url, "--wait", "0s"))
+    with ThreadPoolExecutor() as pool, requests.Session() as session:
+        with client.grant(job) as a:
+            pool.submit(gateway.bind(a, session).post, f"{url}/hang")
+            until(lambda: api.seen)
+        with client.grant(job) as b:
+            read = pool.submit(gateway.bind(b, session).get, f"{url}/counter")
+            until(lambda: "CALL_IN_FLIGHT" in requests.get(f"{url}/.epoch/metrics").text)
+            assert api.lines == ["POST /hang"]
+            api.may_answer.set()
+            assert read.result().status_code == 200
+
+
+def test_a_known_loss_is_a_plain_grant_lost_until_the_gateway_sees_a_successor(
+    client: epochd.Client, stage: Stage, http: Http
+) -> None:
+    gateway = epochd.Gateway(url := stage.gateway(stage.api().url))
+    with pytest.raises(epochd.GrantLost) as at_the_end, client.grant(new_job()) as g:
+        view = http.bound(gateway, g)
+        view.post(f"{url}/mail")
+        revoke(g)
+        assert g.lost.wait(PATIENCE)
+        with pytest.raises(epochd.GrantLost) as in_the_view:
+            view.post(f"{url}/mail", "late")
+    assert (type(in_the_view.value), type(at_the_end.value)) == (epochd.GrantLost,) * 2
+    with client.grant(g.scope, barriers=[gateway]), pytest.raises(epochd.Superseded):
+        view.post(f"{url}/mail", "late")
+    assert stage.take_mails() == ["ada"]
 
 
 def test_a_barrier_waits_for_a_call_in_flight(client: epochd.Client, stage: Stage) -> None:
     api, job = stage.api(), new_job()
     gateway = epochd.Gateway(stage.gateway(api.url, "--wait", "0s"))
-    session = stage.enter_context(gateway.fence(requests.Session()))
+    session = stage.enter_context(requests.Session())
 
     def take_over(barrier: epochd.Gateway) -> bool:
         with client.grant(job, barriers=[barrier]):
@@ -242,8 +280,8 @@ def test_a_barrier_waits_for_a_call_in_flight(client: epochd.Client, stage: Stag
         return [line for line in lines if "CALL_IN_FLIGHT" in line]
 
     with ThreadPoolExecutor() as pool:
-        with client.grant(job):
-            pool.submit(contextvars.copy_context().run, session.post, f"{gateway.url}/hang")
+        with client.grant(job) as g:
+            pool.submit(gateway.bind(g, session).post, f"{gateway.url}/hang")
             until(lambda: api.seen)
         with pytest.raises(epochd.CallInFlight):
             take_over(epochd.Gateway(gateway.url, barrier_wait=0))
@@ -288,8 +326,8 @@ def test_a_barrier_verifies_tls(client: epochd.Client, stage: Stage) -> None:
     with pytest.raises(epochd.UsageError, match="barrier_tls"), untrusted:
         pytest.fail("the block has begun")
     gateway = epochd.Gateway(url, barrier_tls=ssl.create_default_context(cafile=cert))
-    with client.grant(new_job(), proof=True, barriers=[gateway]):
-        session = stage.enter_context(gateway.fence(requests.Session()))
+    with client.grant(new_job(), proof=True, barriers=[gateway]) as g:
+        session = gateway.bind(g, stage.enter_context(requests.Session()))
         assert session.post(url, verify=cert).status_code == 200
 
 
@@ -316,46 +354,30 @@ def test_a_wrong_url_is_refused(url: Any) -> None:
         epochd.Gateway(url)
 
 
-def test_an_unknown_client_is_refused() -> None:
-    with pytest.raises(epochd.UsageError, match="requests.Session"):
-        epochd.Gateway("http://127.0.0.1").fence(requests)
-    with pytest.raises(epochd.UsageError, match="MCPToolset"):
-        epochd.fence_tools([])
+def test_an_unknown_client_is_refused(client: epochd.Client) -> None:
+    with client.grant(new_job()) as g:
+        with pytest.raises(epochd.UsageError, match="requests.Session"):
+            epochd.Gateway("http://127.0.0.1").bind(g, requests)
+        with pytest.raises(epochd.UsageError, match="MCPToolset"):
+            epochd.fence_tools([], grant=g)
 
 
-def test_a_tasks_retry_does_not_repeat_its_posts(
-    client: epochd.Client, stage: Stage, http: Http
-) -> None:
-    api, job = stage.api(), new_job()
-    epochd.Gateway(url := stage.gateway(api.url)).fence(http.client)
-    stage.take_mails()
-    for number, names in enumerate([["ada", "ada", "bob"], ["bob", "ada", "eve", "ada", "ada"]], 1):
-        with client.grant(job, task=job, attempt=number):
-            for name in names:
-                http.post(f"{url}/mail", name)
-            http.wait(http.client.delete(f"{url}/draft"))
-            assert "Idempotency-Key" not in api.seen[-1]
-    assert stage.take_mails() == ["ada", "ada", "bob", "eve", "ada"]
-
-
-def test_a_replays_warning_has_the_way_out_and_no_secret(
+def test_the_warning_of_a_replayed_error_has_the_way_out_and_no_secret(
     client: epochd.Client, stage: Stage, http: Http, caplog: pytest.LogCaptureFixture
 ) -> None:
     api, job = stage.api(), new_job()
-    epochd.Gateway(url := stage.gateway(api.url)).fence(http.client)
+    gateway = epochd.Gateway(url := stage.gateway(api.url))
     api.rejections = [409]
-    for number in [1, 2]:
+    for _ in range(2):
         assert not caplog.records
-        with client.grant(job, task=job, attempt=number) as g:
-            named = {"Idempotency-Key": g.task_intent("mail")}
-            assert http.post(f"{url}/secret?secret", "secret", headers=named).status_code == 409
-            assert http.post(f"{url}/secret?secret", "secret").status_code == 200
-    failure, guess = (record.getMessage() for record in caplog.records)
-    assert "epoch-gateway reopen" in failure and "an intent of your own" in guess
-    assert job in guess and "secret" not in caplog.text
+        with client.grant(job) as g:
+            view, named = http.bound(gateway, g), {"Idempotency-Key": "one"}
+            assert view.post(f"{url}/secret?secret", "secret", headers=named).status_code == 409
+    (warning,) = (record.getMessage() for record in caplog.records)
+    assert "epoch-gateway reopen" in warning and job in warning and "secret" not in warning
 
 
-def test_a_replays_warning_is_one_line_and_shows_without_a_logging_setup() -> None:
-    program = "from epochd._gateway.replays import *; warn_of_failure(None, 'it', 'a\\n\\x1bb')"
-    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
-    assert ended.stderr == "it was not sent: the gateway replayed an earlier call's error; a  b\n"
+def test_that_warning_is_one_line(client: epochd.Client, caplog: pytest.LogCaptureFixture) -> None:
+    with client.grant(new_job()) as g:
+        warn_of_failure(g._lease, "it", "a\n\x1bb")
+    assert caplog.records[0].getMessage().endswith("error; a  b")

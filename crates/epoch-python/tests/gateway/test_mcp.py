@@ -60,20 +60,21 @@ async def test_each_client_calls_replays_and_is_refused(
 ) -> None:
     target = stage.tools(transport, library=server)
     for library in ["mcp", "fastmcp"]:
-        async with epochd.fence_tools(python_client(library, target, mode)) as mail:
+        async with python_client(library, target, mode) as mail:
             assert mail.protocol_version == REVISIONS[mode]
             # Unlike `async with`, a plain `with` block is not cancelled by the loss, so the late
             # call is really sent.
             with pytest.raises(epochd.Superseded), client.grant(new_job()) as g:
+                tools = epochd.fence_tools(mail, grant=g)
                 for _ in range(2):
-                    sent = await mail.call_tool(
+                    sent = await tools.call_tool(
                         "send", {"to": library}, meta={"epochd/intent": "a"}
                     )
                     assert sent.structured_content == {"result": "sent"}
                 revoke(g)
                 async with client.grant(g.scope, barriers=[mail]):
                     pass
-                await mail.call_tool("send", {"to": "late"})
+                await tools.call_tool("send", {"to": "late"})
             assert stage.refusals(g.scope) == [("tester", "EPOCH_SUPERSEDED")]
     former = former_grant(client, new_job())
     with client.grant(former.scope) as g:
@@ -110,9 +111,9 @@ async def test_the_ledgers_file_is_a_barrier_and_the_block_unwraps_a_group(
     client: epochd.Client, stage: Stage
 ) -> None:
     report = stage.folder / "report"
-    files = epochd.fence_tools(python_client("mcp", filesystem(stage)))
+    files = python_client("mcp", filesystem(stage))
     with pytest.raises(epochd.Superseded) as late, client.grant(new_job()) as g:
-        async with files:
+        async with epochd.fence_tools(files, grant=g) as files:
             await files.call_tool("write_file", {"path": str(report), "content": "first"})
             revoke(g)
             with closing(sqlite3.connect(stage.ledger)) as db, client.grant(g.scope, barriers=[db]):
@@ -127,12 +128,12 @@ async def test_the_ledgers_file_is_a_barrier_and_the_block_unwraps_a_group(
 async def test_a_swallowed_doubt_stops_later_calls_and_ends_the_block(
     client: epochd.Client, stage: Stage
 ) -> None:
-    async with epochd.fence_tools(python_client("mcp", stage.tools("http"))) as mail:
+    async with python_client("mcp", stage.tools("http")) as mail:
         with pytest.raises(epochd.CallInDoubt) as doubt:
-            async with client.grant(new_job()):
+            async with client.grant(new_job()) as g:
                 for to in ["crash", "in other words"]:
                     with pytest.raises(epochd.CallInDoubt):
-                        await mail.call_tool("send", {"to": to})
+                        await epochd.fence_tools(mail, grant=g).call_tool("send", {"to": to})
     (listed,) = json.loads(stage.ask("doubts", "-o", "json"))
     assert str(listed["id"]) == doubt.value.call
 
@@ -144,19 +145,31 @@ async def test_a_call_that_is_repeated_after_a_time_out_runs_once(
 ) -> None:
     from mcp import MCPError
 
-    mail = epochd.fence_tools(python_client("mcp", stage.tools(transport, "--wait", "0s")))
-    async with mail, client.grant(new_job(), proof=True, barriers=[mail]):
+    go = stage.folder / "outbox.txt.go"
+
+    async def time_out(tools: Any, meta: object) -> None:
+        go.unlink(missing_ok=True)
         with pytest.raises(MCPError, match="[Tt]imed out"):
-            await mail.call_tool("send", {"to": "slow"}, read_timeout_seconds=1)
+            await tools.call_tool("send", {"to": "slow"}, read_timeout_seconds=1, meta=meta)
         until(stage.take_mails)
-        early = await mail.call_tool("send", {"to": "slow"})
-        assert early.meta["epochd/reason"] == "CALL_IN_FLIGHT"
-        (stage.folder / "outbox.txt.go").touch()
-        while (retry := await mail.call_tool("send", {"to": "slow"})).is_error:
-            pass
-        assert retry.meta["epochd/replayed"] and stage.take_mails() == []
-        await mail.call_tool("send", {"to": "slow"})
-        assert stage.take_mails() == ["slow"], "after its answer, the same call is a new one"
+
+    async with python_client("mcp", stage.tools(transport, "--wait", "0s")) as mail:
+        with pytest.raises(epochd.CallInDoubt):
+            async with client.grant(new_job(), proof=True, barriers=[mail]) as g:
+                tools, named = epochd.fence_tools(mail, grant=g), {"epochd/intent": "a"}
+                await time_out(tools, named)
+                early = await tools.call_tool("send", {"to": "slow"}, meta=named)
+                assert early.meta["epochd/reason"] == "CALL_IN_FLIGHT"
+                go.touch()
+                while (retry := await tools.call_tool("send", {"to": "slow"}, meta=named)).is_error:
+                    pass
+                assert retry.meta["epochd/replayed"]
+
+                await time_out(tools, None)
+                go.touch()
+                await tools.call_tool("send", {"to": "another"})
+                await tools.call_tool("send", {"to": "slow"})
+    assert stage.take_mails() == ["another"]
 
 
 @in_event_loop
@@ -170,7 +183,7 @@ async def test_a_steps_retry_waits_for_its_earlier_attempts_call(
         handle = g.detach()
 
     async def step(attempt: int, **options: Any) -> Any:
-        async with client.resume(handle, task=job, attempt=attempt) as g:
+        async with client.resume(handle, step=1, attempt=attempt) as g:
             tools = epochd.fence_tools(mail, grant=g)
             return await tools.call_tool("send", {"to": "slow"}, **options)
 
@@ -210,11 +223,11 @@ async def test_a_step_that_catches_its_calls_time_out_fails_unless_it_gets_the_a
 
     async with mail:
         with pytest.raises(epochd.CallInFlight, match="'send' got no answer"):
-            async with client.resume(handle, task=f"{job}/1", attempt=1) as g:
+            async with client.resume(handle, step=1, attempt=1) as g:
                 await time_out(g)
-        async with client.resume(handle, task=f"{job}/1", attempt=2) as g:
+        async with client.resume(handle, step=1, attempt=2) as g:
             await repeat(g)
-        async with client.resume(handle, task=f"{job}/2", attempt=1) as g:
+        async with client.resume(handle, step=2, attempt=1) as g:
             await time_out(g)
             await repeat(g)
     client.release(handle)
@@ -262,29 +275,11 @@ async def test_a_step_takes_an_invalid_result_for_an_answer_but_not_a_proxys_err
         handle = g.detach()
     async with python_client("mcp", [url], "legacy") as tools:
         invalid = pytest.raises(RuntimeError, match="Invalid structured content")
-        with client.resume(handle, task=job, attempt=1) as g, invalid:
+        with client.resume(handle, step=1, attempt=1) as g, invalid:
             await epochd.fence_tools(tools, grant=g).call_tool("count", {})
-        retry = client.resume(handle, task=job, attempt=2)
+        retry = client.resume(handle, step=1, attempt=2)
         with pytest.raises(epochd.CallInFlight), retry as g, pytest.raises(MCPError):
             await epochd.fence_tools(tools, grant=g).call_tool("proxied", {})
-    client.release(handle)
-
-
-@in_event_loop
-async def test_a_resumed_grant_without_a_task_returns_a_refusal_and_does_not_fail(
-    client: epochd.Client, stage: Stage
-) -> None:
-    mail = python_client("mcp", stage.tools("stdio", "--wait", "0s"))
-    with client.grant(new_job(), ttl="1m") as g:
-        handle = g.detach()
-    async with mail, client.resume(handle) as g:
-        tools, meta = epochd.fence_tools(mail, grant=g), {"epochd/intent": "a"}
-        first = asyncio.create_task(tools.call_tool("send", {"to": "slow"}, meta=meta))
-        await asyncio.to_thread(until, stage.take_mails)
-        early = await tools.call_tool("send", {"to": "slow"}, meta=meta)
-        assert early.meta["epochd/reason"] == "CALL_IN_FLIGHT"
-        (stage.folder / "outbox.txt.go").touch()
-        await first
     client.release(handle)
 
 
@@ -296,19 +291,19 @@ async def test_a_call_that_stays_in_flight_ends_a_steps_openai_agent(
     from agents.mcp import MCPServerStreamableHttp
     from agents.testing import ScriptedModel, assistant_message, function_call
 
-    monkeypatch.setattr("epochd._gateway.mcp.BARRIER_WAIT_SECONDS", 0)
+    monkeypatch.setattr("epochd._gateway.mcp.WAIT_SECONDS", 0)
     (url,), job, mail = stage.tools("http", "--wait", "0s"), new_job(), {"to": "slow"}
     model = ScriptedModel([[function_call("send", mail, call_id="1")], [assistant_message("done")]])
     server = MCPServerStreamableHttp({"url": url}, client_session_timeout_seconds=PATIENCE)
     with client.grant(job, ttl="1m") as g:
         handle = g.detach()
     async with python_client("mcp", [url]) as earlier, server:
-        with pytest.raises(epochd.CallInFlight), client.resume(handle, task=job, attempt=1) as g:
+        with pytest.raises(epochd.CallInFlight), client.resume(handle, step=1, attempt=1) as g:
             call = asyncio.create_task(epochd.fence_tools(earlier, grant=g).call_tool("send", mail))
             await asyncio.to_thread(until, stage.take_mails)
         try:
             # The block raises the refusal again, although its code has caught the SDK's error.
-            retry = client.resume(handle, task=job, attempt=2)
+            retry = client.resume(handle, step=1, attempt=2)
             with pytest.raises(epochd.CallInFlight), retry as g:
                 agent = Agent(
                     "mailer", model=model, mcp_servers=[epochd.fence_tools(server, grant=g)]
@@ -329,8 +324,9 @@ async def test_other_servers_get_no_certificate(client: epochd.Client, stage: St
     from langchain.mcp import MCPAdapter
 
     (url,) = stage.tools("http")
-    group = ClientGroup({"fenced": epochd.fence_tools(Client(url)), "other": Client(url)})
-    async with client.grant(new_job()):
+    async with client.grant(new_job()) as g:
+        view = epochd.fence_tools(Client(url), grant=g)
+        group = ClientGroup({"fenced": view, "other": Client(url)})
         fenced, other = await MCPAdapter(group).list_tools()
         await fenced.ainvoke({"to": "ada"})
         assert "CERTIFICATE_INVALID" in str(await other.ainvoke({"to": "grace"}))
@@ -339,47 +335,55 @@ async def test_other_servers_get_no_certificate(client: epochd.Client, stage: St
         MCPAdapter(group),
         Client({"mcpServers": {"a": {"url": url}, "b": {"url": url}}}),
     ]:
-        with pytest.raises(epochd.UsageError):
-            epochd.fence_tools(several)
+        with pytest.raises(epochd.UsageError, match="one server|several"):
+            epochd.fence_tools(several, grant=g)
 
 
 @long
 @in_event_loop
-async def test_a_task_keeps_its_intent_until_its_result_arrives(client: epochd.Client) -> None:
+async def test_a_call_is_unanswered_if_the_wait_for_its_task_fails(client: epochd.Client) -> None:
     from fastmcp import Client
 
     from epochd._gateway.mcp import call_fenced
 
-    mail: Any = epochd.fence_tools(Client("http://127.0.0.1/never-connected"))
     send = mock.AsyncMock(return_value=mock.Mock(task_id="one", meta=None))
-    waits = mock.AsyncMock(side_effect=[TimeoutError, None, None])
+    waits = mock.AsyncMock(side_effect=[None, TimeoutError, None])
 
     async def begin_and_wait(*_: object) -> None:
         await asyncio.create_task(call_fenced(mail._epochd, "send", {}, None, send))
         await waits()
 
-    async with client.grant(new_job()):
+    async with client.grant(new_job()) as g:
+        mail: Any = epochd.fence_tools(Client("http://127.0.0.1/never-connected"), grant=g)
         for _ in range(3):
             with mock.patch.object(Client, "call_tool_mcp", begin_and_wait), suppress(TimeoutError):
                 await mail.call_tool_mcp("send", {})
-    first, retry, new = (call.kwargs["meta"]["epochd/intent"] for call in send.call_args_list)
-    assert first == retry != new
+    marks = ["epochd/unanswered" in call.kwargs["meta"] for call in send.call_args_list]
+    assert marks == [False, False, True]
 
 
+@pytest.mark.parametrize("library", ["mcp", pytest.param("fastmcp", marks=long)])
+@pytest.mark.parametrize("kind", ["tool", "resource"])
 @in_event_loop
-async def test_a_refused_call_does_not_count_and_each_task_has_its_own_intents(
-    client: epochd.Client, stage: Stage
+async def test_a_read_raises_the_fence(
+    client: epochd.Client, stage: Stage, library: str, kind: str
 ) -> None:
     job = new_job()
-    async with epochd.fence_tools(python_client("mcp", stage.tools("stdio"))) as mail:
-        async with client.grant(job, task=job, attempt=1):
-            await mail.call_tool("send", {"to": "ada"}, meta={"epochd/expected-revision": 99})
-            await mail.call_tool("send", {"to": "ada"})
-        assert stage.take_mails() == ["ada"]
-        for task, mails in [(job, []), (f"{job}/next", ["ada"])]:
-            async with client.grant(job, task=task, attempt=2):
-                await mail.call_tool("send", {"to": "ada"})
-            assert stage.take_mails() == mails
+
+    async def read(g: epochd.Grant) -> None:
+        view = epochd.fence_tools(mail, grant=g)
+        await (view.call_tool("count") if kind == "tool" else view.read_resource("mail://count"))
+
+    target = stage.tools("stdio", "--read-only", "count", library="reads")
+    async with python_client(library, target) as mail:
+        async with client.grant(job) as a:
+            await epochd.fence_tools(mail, grant=a).call_tool("send", {"to": "first"})
+            signed_by_a = {"epochd/certificate": a.certificate}
+        async with client.grant(job) as b:
+            await read(b)
+            late = await mail.session.call_tool("send", {"to": "late"}, meta=signed_by_a)
+            await read(a)
+    assert (late.meta["epochd/reason"], stage.take_mails()) == ("EPOCH_SUPERSEDED", ["first"])
 
 
 @in_event_loop
@@ -391,17 +395,20 @@ async def test_a_corrected_call_runs_and_one_that_failed_after_its_effect_does_n
     # Use the intent template that the manual's page "Fence an agent's tools" shows.
     server = stage.wrapper(stage.tool_server("subjects"), "--intent", "{tool} {arguments.to}")
     job, corrected = new_job(), {"to": "ada", "subject": "Report"}
-    async with epochd.fence_tools(python_client("mcp", server)) as mail:
-        async with client.grant(job):
+    async with python_client("mcp", server) as shared:
+        async with client.grant(job) as g:
+            mail = epochd.fence_tools(shared, grant=g)
             rejected = await mail.call_tool("send", {"to": "ada"})
             assert rejected.is_error and "subject" in rejected.content[0].text
             assert not (await mail.call_tool("send", corrected)).is_error
-        async with client.grant(job):
+        async with client.grant(job) as g:
+            mail = epochd.fence_tools(shared, grant=g)
             assert (await mail.call_tool("send", corrected)).meta["epochd/replayed"]
         assert stage.take_mails() == ["ada"] and not caplog.records
 
         for _ in range(3):
-            async with client.grant(job):
+            async with client.grant(job) as g:
+                mail = epochd.fence_tools(shared, grant=g)
                 with pytest.raises(MCPError, match="after the mail"):
                     await mail.call_tool("send", {"to": "grace", "subject": "fail"})
         assert stage.take_mails() == ["grace"]

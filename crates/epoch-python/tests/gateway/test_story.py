@@ -37,8 +37,8 @@ class Mailer:
         stage.callback(workers.kill)
         self._worker = workers.start("mailer.py", holder, library, *target)
 
-    def begin(self, job: str, barrier: bool, expires: bool = False) -> None:
-        lease = {"ttl": 3 if expires else 600, "unaware": not expires}
+    def begin(self, job: str, barrier: bool, expires: bool = False, **task: object) -> None:
+        lease = {"ttl": 3 if expires else 600, "unaware": not expires, **task}
         assert self.say(json.dumps({"scope": job, "barrier": barrier, **lease})) == "turn"
 
     def pause(self) -> None:
@@ -144,19 +144,23 @@ def test_a_wakes_after_its_lease_has_run_out(cast: Cast, first: str, barrier: bo
     cast.hand_over(barrier, expires=True)
     if first == "b":
         cast.let_b_mail("by-b")
-    assert cast.a.say("by-a") == "Superseded"
+    # The worker's clock and the gateway's refusal race, unless the gateway has seen no successor.
+    endings = {"GrantLost", "Superseded"} if first == "b" or barrier else {"GrantLost"}
+    assert cast.a.say("by-a") in endings
     if first == "a":
         cast.let_b_mail("by-b")
     assert cast.stage.take_mails() == ["by-b"]
 
 
 @pytest.mark.parametrize("kind", FRAMEWORKS)
-def test_a_call_in_doubt_ends_the_run(stage: Stage, kind: str) -> None:
+def test_a_call_in_doubt_or_without_a_name_ends_the_run(stage: Stage, kind: str) -> None:
     library, transport = kind.split()
     target = stage.tools(transport, "--proof")
     worker = Mailer(stage, "a", library, target)
     worker.begin(f"other-{new_job()}", barrier=False)
     assert (worker.say("ada"), worker.say("")) == ("turn", "done"), "other refusals end no run"
+    worker.begin(job := new_job(), barrier=False, task=job, attempt=1)
+    assert worker.say("unnamed") == "UsageError"
     worker.begin(new_job(), barrier=False)
     assert worker.say("crash") == "CallInDoubt"
     assert stage.take_mails() == ["crash"]

@@ -4,8 +4,7 @@ For each job, the worker reads the grant's arguments from stdin. At each turn it
 reads a recipient, or an empty line to end the run. Then it prints how the block ended. After the
 line `?`, it prints the last result that the model has read.
 
-One client serves all jobs. The holder `a` binds that client to each grant. For any other holder,
-the client takes the grant from its context.
+One client serves all jobs, and is bound to each grant.
 """
 
 from __future__ import annotations
@@ -36,14 +35,6 @@ def turn(last_read: object = None) -> str:
     return line
 
 
-def fenced_http(gateway: epochd.Gateway, g: epochd.Grant, client: Any) -> Any:
-    return gateway.bind(g, client) if holder == "a" else gateway.fence(client)
-
-
-def fenced_tools(g: epochd.Grant, server: Any) -> Any:
-    return epochd.fence_tools(server, grant=g if holder == "a" else None)
-
-
 @contextlib.contextmanager
 def unaware() -> Iterator[None]:
     """Hides a loss from the client, as if the worker had paused just after its last check."""
@@ -59,7 +50,7 @@ async def with_httpx() -> Mailer:
     shared = await stack.enter_async_context(httpx.AsyncClient(timeout=60))
 
     async def run(g: epochd.Grant) -> None:
-        http = fenced_http(gateway, g, shared)
+        http = gateway.bind(g, shared)
         while to := turn():
             (await http.post(f"{target}/mail", json={"to": to})).raise_for_status()
 
@@ -73,7 +64,7 @@ async def with_requests() -> Mailer:
     shared = requests.Session()
 
     async def run(g: epochd.Grant) -> None:
-        http = fenced_http(gateway, g, shared)
+        http = gateway.bind(g, shared)
         while to := turn():
             http.post(f"{target}/mail", json={"to": to}).raise_for_status()
 
@@ -89,7 +80,9 @@ async def with_mcp() -> Mailer:
     async def run(g: epochd.Grant) -> None:
         content = None
         while to := turn(content):
-            content = (await fenced_tools(g, mail).call_tool("send", {"to": to})).content
+            content = (
+                await epochd.fence_tools(mail, grant=g).call_tool("send", {"to": to})
+            ).content
 
     return mail, run
 
@@ -115,7 +108,8 @@ async def with_openai() -> Mailer:
     await stack.enter_async_context(server)
 
     async def run(g: epochd.Grant) -> None:
-        agent = Agent(name="mailer", model=Model(), mcp_servers=[fenced_tools(g, server)])
+        tools = epochd.fence_tools(server, grant=g)
+        agent = Agent(name="mailer", model=Model(), mcp_servers=[tools])
         await Runner.run(agent, "Mail.")
 
     return server, run
@@ -142,7 +136,7 @@ async def with_pydantic() -> Mailer:
     if arguments:
         await stack.enter_async_context(mail)
     agent = Agent(FunctionModel(model))
-    return mail, lambda g: agent.run("Mail.", toolsets=[fenced_tools(g, mail)])
+    return mail, lambda g: agent.run("Mail.", toolsets=[epochd.fence_tools(mail, grant=g)])
 
 
 async def with_langchain() -> Mailer:
@@ -165,7 +159,8 @@ async def with_langchain() -> Mailer:
     mail = MCPAdapter(fastmcp_target())
 
     async def run(g: epochd.Grant) -> None:
-        agent = create_agent(Model(messages=iter(())), await fenced_tools(g, mail).list_tools())
+        tools = await epochd.fence_tools(mail, grant=g).list_tools()
+        agent = create_agent(Model(messages=iter(())), tools)
         await agent.ainvoke({"messages": [{"role": "user", "content": "Mail."}]})
 
     return mail, run

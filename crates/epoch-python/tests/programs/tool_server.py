@@ -1,6 +1,7 @@
 """A mail server on `mcp` or `fastmcp`: on stdio, or on the listening socket that it inherits.
 
-In the mode `subjects`, the server uses `mcp`, and its tool requires a subject.
+In the mode `subjects`, the server uses `mcp`, and its tool requires a subject. In the mode
+`reads`, it also counts the mails, in a tool and in a resource.
 """
 
 import os
@@ -26,6 +27,12 @@ def send(to: str) -> str:
     return "sent"
 
 
+def count() -> int:
+    """Counts the mails."""
+    with open(outbox) as file:
+        return len(file.readlines())
+
+
 def send_with_subject(to: str, subject: str) -> str:
     """Sends a mail."""
     sent = send(to)
@@ -48,6 +55,9 @@ else:
     app = server.http_app
 
 server.tool(name="send")(send_with_subject if library == "subjects" else send)
+if library == "reads":
+    server.tool()(count)
+    server.resource("mail://count")(count)
 if listener:
     inherited = socket.socket(fileno=int(listener[0]))
     uvicorn.Server(uvicorn.Config(app(), log_level="error")).run([inherited])

@@ -13,7 +13,7 @@ export async function sendMail(url: string): Promise<Response> {
 }
 
 export async function callTool(url: string): Promise<unknown> {
-  const mail = fenceTools(new Client({ name: 'mailer', version: '1' }));
+  const mail = new Client({ name: 'mailer', version: '1' });
   await mail.connect(new StreamableHTTPClientTransport(new URL(url)));
   const result = await connect().withGrant('jobs/42', { wait: '30s', barriers: [mail] }, (g) =>
     fenceTools(mail, { grant: g }).callTool({ name: 'send', arguments: { to: 'grace' } }),

@@ -9,11 +9,10 @@ import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/cli
 import { StdioClientTransport } from '@modelcontextprotocol/client/stdio';
 import { Client as OldClient } from '@modelcontextprotocol/sdk/client/index.js';
 import { StreamableHTTPClientTransport as OldTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
-import { CallInDoubt, CallInFlight, type Grant, GrantLost, NotForwarded, Superseded, UsageError } from 'epochd';
-import { fenceTools } from 'epochd/gateway';
+import { CallInDoubt, CallInFlight, currentGrant, type Grant, GrantLost, NotForwarded, Superseded } from 'epochd';
+import { fenceTools, Gateway } from 'epochd/gateway';
 import { z } from 'zod';
 import { setting, until } from '../support/cluster.js';
-import { warningsWith } from '../support/warnings.js';
 import { callTool } from './examples.js';
 import { runQueued } from './queue.js';
 import type { Handler } from './servers.js';
@@ -25,8 +24,6 @@ const REPLAYED = 'REPLAYED: this is the stored result of an earlier call. The to
 const TOOL = { name: 'send', inputSchema: { type: 'object' } };
 const QUESTION = { message: 'Send?', requestedSchema: { type: 'object', properties: {} } };
 let outbox: string[] = [];
-/** The JSON-RPC codes or HTTP statuses with which the next tool calls are turned away. */
-let rejections: number[] = [];
 let mayAnswer = false;
 let job = '';
 
@@ -38,7 +35,7 @@ interface Call {
 
 /** A mock mail server. Its behaviour depends on the call's recipient. */
 async function resultOf({ method, params = {} }: Call): Promise<object> {
-  const capabilities = { tools: {}, tasks: { requests: { tools: { call: {} } } } };
+  const capabilities = { tools: {}, resources: {}, tasks: { requests: { tools: { call: {} } } } };
   const to = params.arguments?.to ?? '';
   const now = new Date().toISOString();
   const { taskId = randomUUID() } = params;
@@ -46,6 +43,7 @@ async function resultOf({ method, params = {} }: Call): Promise<object> {
   if (method === 'initialize') return { protocolVersion: '2025-11-25', capabilities, serverInfo: INFO };
   if (method === 'server/discover') return { supportedVersions: ['2026-07-28'], capabilities, serverInfo: INFO };
   if (method === 'tools/list') return { tools: [TOOL], ttlMs: 0, cacheScope: 'private' };
+  if (method === 'resources/read') return { contents: [], ttlMs: 0, cacheScope: 'private' };
   if (method === 'tasks/get') return { ...task, status: mayAnswer ? 'completed' : 'working' };
   if (to === 'ask' && !params.inputResponses) {
     return { resultType: 'input_required', inputRequests: { ok: { method: 'elicitation/create', params: QUESTION } } };
@@ -58,12 +56,6 @@ async function resultOf({ method, params = {} }: Call): Promise<object> {
 const answerCall: Handler = async (request, body, response) => {
   const call = JSON.parse(body || '{}') as Call;
   if (call.id === undefined) return void response.writeHead(body ? 202 : 405).end();
-  const rejection = call.method === 'tools/call' ? rejections.shift() : undefined;
-  if (rejection) {
-    const error = JSON.stringify({ jsonrpc: '2.0', id: call.id, error: { code: rejection, message: 'try again' } });
-    if (rejection > 0) return void response.writeHead(rejection).end();
-    return void response.writeHead(200, { 'content-type': 'application/json' }).end(error);
-  }
   const isModern = request.headers['mcp-protocol-version'] === '2026-07-28';
   const result = { ...(isModern && { resultType: 'complete' }), ...(await resultOf(call)) };
   const to = call.params?.arguments?.to;
@@ -73,14 +65,18 @@ const answerCall: Handler = async (request, body, response) => {
 };
 const server = await serve(answerCall);
 const url = `${await startGateway(`${server}/mcp`, '--mcp', '--proof')}/mcp`;
+/** This gateway names each call after its recipient. */
+const namedUrl = `${await startGateway(`${server}/mcp`, '--mcp', '--intent={arguments.to}')}/mcp`;
 const proof = { proof: true };
+const NAME_IT = /"Name each write through a gateway"/;
+const BIND_IT = /UsageError.*"Bind each client to its grant"/;
 
 async function oldClient(t: TestContext, at = url) {
-  const mail = fenceTools(new OldClient(INFO));
+  const mail = new OldClient(INFO);
   await mail.connect(new OldTransport(new URL(at)));
   t.after(() => mail.close());
   const send = (args: Record<string, unknown>, signal?: AbortSignal) =>
-    mail.callTool({ name: 'send', arguments: args }, undefined, { signal });
+    fenceTools(mail, { grant: currentGrant() }).callTool({ name: 'send', arguments: args }, undefined, { signal });
   const bind = (grant: Grant) => {
     const bound = fenceTools(mail, { grant });
     return (to: string) => bound.callTool({ name: 'send', arguments: { to } });
@@ -94,20 +90,22 @@ async function newClient(t: TestContext, at = url) {
   t.after(() => mail.close());
   assert.equal(mail.getNegotiatedProtocolVersion(), '2026-07-28');
   const send = (args: Record<string, unknown>, signal?: AbortSignal) =>
-    mail.callTool({ name: 'send', arguments: args }, { signal });
+    fenceTools(mail, { grant: currentGrant() }).callTool({ name: 'send', arguments: args }, { signal });
   const bind = (grant: Grant) => {
     const bound = fenceTools(mail, { grant });
     return (to: string) => bound.callTool({ name: 'send', arguments: { to } });
   };
-  return { mail: fenceTools(fenceTools(mail)), send, bind };
+  return { mail, send, bind };
 }
 
 async function vercelClient(t: TestContext, at = url) {
-  const mail = fenceTools(await createMCPClient({ transport: { type: 'http', url: at } }));
+  const mail = await createMCPClient({ transport: { type: 'http', url: at } });
   t.after(() => mail.close());
-  const tools = await mail.tools();
-  const send = async (args: Record<string, unknown>, abortSignal?: AbortSignal) =>
-    (await tools.send?.execute(args, { toolCallId: '1', messages: [], context: {}, abortSignal })) as Record<string, unknown>;
+  const send = async (args: Record<string, unknown>, abortSignal?: AbortSignal) => {
+    const tools = await fenceTools(mail, { grant: currentGrant() }).tools();
+    const call = { toolCallId: '1', messages: [], context: {}, abortSignal };
+    return (await tools.send?.execute(args, call)) as Record<string, unknown>;
+  };
   const bind = (grant: Grant) => {
     const bound = fenceTools(mail, { grant }).tools();
     return async (to: string) => (await bound).send?.execute({ to }, { toolCallId: '1', messages: [], context: {} });
@@ -149,27 +147,52 @@ for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newC
       });
       await assert.rejects(work, unaware ? Superseded : GrantLost);
     }
-    await assert.rejects(send({ to: 'bare' }), /withGrant/);
     assert.deepEqual(outbox, ['ada', 'ada']);
   });
 
-  test(`${version}: only a call that got no answer is repeated under its intent`, async (t) => {
+  test(`${version}: an unnamed call is forwarded again, unless it got no answer`, async (t) => {
     const { send } = await open(t);
-    await client.withGrant(job, proof, async () => {
-      const abort = new AbortController();
-      const first = send({ to: 'slow', cc: 1 }, abort.signal);
-      await until(() => outbox.length);
-      abort.abort();
-      await assert.rejects(first);
-      const again = () => send({ cc: 1, to: 'slow' });
-      assert.match(JSON.stringify((await again()).content), /CALL_IN_FLIGHT/);
-      mayAnswer = true;
-      assert.ok((await onceAnswered(async () => (await again()).content)).includes(REPLAYED));
-      assert.deepEqual(outbox, ['slow']);
-      await again();
+    const work = client.withGrant(job, proof, async () => {
+      await abandon((signal) => send({ to: 'slow', cc: 1 }, signal));
+      for (const to of ['ada', 'ada']) await send({ to });
       for (const to of ['error', 'error']) await assert.rejects(send({ to }), /it failed/);
+      await send({ cc: 1, to: 'slow' });
     });
-    assert.deepEqual(outbox, ['slow', 'slow', 'error', 'error']);
+    await assert.rejects(work, CallInDoubt);
+    assert.deepEqual(outbox, ['slow', 'ada', 'ada', 'error', 'error']);
+  });
+
+  test(`${version}: a call needs a name under a task, and a step names one`, async (t) => {
+    const { bind } = await open(t, `${await startGateway(`${server}/mcp`, '--mcp')}/mcp`);
+    // A framework may pass any error to the model, and go on.
+    const mailTo = (recipients: string[]) => async (g: Grant) => {
+      for (const to of recipients) await bind(g)(to).catch(() => undefined);
+    };
+    await assert.rejects(client.withGrant(job, { task: job, attempt: 1 }, mailTo(['unnamed'])), NAME_IT);
+    const handle = await client.withGrant(job, (g) => g.detach());
+    for (const attempt of [1, 2]) await client.withResumed(handle, { step: 1, attempt }, mailTo(['ada']));
+    await assert.rejects(client.withResumed(handle, { step: 2 }, mailTo(['bob', 'bob'])), NAME_IT);
+    await assert.rejects(client.withResumed(handle, { step: 3 }, mailTo(['bob', 'eve'])), NAME_IT);
+    assert.deepEqual(outbox, ['ada', 'bob', 'bob']);
+    await client.release(handle);
+  });
+
+  test(`${version}: a read-only tool and a resource raise the fence`, async (t) => {
+    const { mail, bind } = await open(t, `${await startGateway(`${server}/mcp`, '--mcp', '--read-only=look')}/mcp`);
+    const reads = [
+      (view: Client) => view.callTool({ name: 'look', arguments: {} }),
+      (view: Client) => view.readResource({ uri: 'mail://outbox' }),
+    ];
+    for (const read of reads) {
+      const a = await client.grant(job);
+      await bind(a)('first');
+      await cluster.expire(job, { unaware: true });
+      await client.withGrant(job, async (b) => void (await read(fenceTools(mail as Client, { grant: b }))));
+      await assert.rejects(bind(a)('late'), Superseded);
+      await a.release();
+      await read(fenceTools(mail as Client, { grant: a }));
+    }
+    assert.deepEqual(outbox, ['first', 'first']);
   });
 
   test(`${version}: views of one client each send their own grant, and nothing after their block`, async (t) => {
@@ -182,10 +205,11 @@ for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newC
     const late = await client.withGrant(job, proof, (g) => bind(g));
     await client.withGrant(job, proof, async () => {
       await assert.rejects(late('late'), GrantLost);
-      await send({ to: 'unbound' });
+      await send({ to: 'own' });
     });
-    assert.deepEqual(outbox, ['a', 'b', 'c', 'unbound']);
-    assert.equal(warningsWith('fenceTools(client, { grant })'), 1);
+    assert.deepEqual(outbox, ['a', 'b', 'c', 'own']);
+    assert.throws(() => fenceTools(mail), BIND_IT);
+    assert.throws(() => fenceTools(mail, { scopePrefix: 'jobs/' } as never), BIND_IT);
   });
 
   test(`${version}: after a swallowed doubt, no tool runs and the block throws`, async (t) => {
@@ -218,8 +242,6 @@ for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newC
     await assert.rejects(client.grant(job, { barriers: [mail] }), /has no barrier/);
     await mail.close();
     await assert.rejects(client.grant(job, { barriers: [mail] }), /not connected/);
-    assert.throws(() => fenceTools(mail, { scopePrefix: 'other/' }), /other options/);
-    assert.throws(() => fenceTools({} as never), UsageError);
   });
 }
 
@@ -231,33 +253,32 @@ test('a view has tasks of its own, and a client that could go around it is refus
     await view.experimental.tasks.callToolStream({ name: 'send', arguments: { to } }).next();
   }
   assert.deepEqual(outbox, ['held']);
-  assert.throws(() => fenceTools(mail, { grant: undefined }), /not a grant/);
-  assert.throws(() => fenceTools(mail, { grant, scopePrefix: 'jobs/' }), /only `grant`/);
+  assert.throws(() => fenceTools(mail, { grant: undefined as never }), /not a grant/);
+  assert.throws(() => fenceTools({} as never, { grant }), /cannot be fenced/);
   mail.callTool = mail.callTool.bind(mail);
   assert.throws(() => fenceTools(mail, { grant }), /callTool is replaced.*sdk 1/);
 });
 
 for (const outputSchema of [undefined, z.object({ to: z.string() })]) {
   test(`Vercel: the model reads of a replay, ${outputSchema ? 'with' : 'without'} an output schema`, async (t) => {
-    const { mail } = await vercelClient(t);
+    const { mail } = await vercelClient(t, namedUrl);
     await using grant = await client.grant(job, proof);
     const schemas = { send: { inputSchema: z.object({ to: z.string() }), outputSchema } };
     const { send } = await fenceTools(mail, { grant }).tools({ schemas });
-    const call = async (abortSignal?: AbortSignal) => {
-      const input = { to: 'slow' };
-      const output = await send.execute(input, { toolCallId: '1', messages: [], context: {}, abortSignal });
-      return send.toModelOutput?.({ toolCallId: '1', input, output: output as never });
+    const call = async (to: string) => {
+      const input = { to };
+      const output = await send.execute(input, { toolCallId: '1', messages: [], context: {} });
+      return JSON.stringify(await send.toModelOutput?.({ toolCallId: '1', input, output: output as never }));
     };
-    await abandon(call);
-    assert.ok((await onceAnswered(call)).includes(REPLAYED));
-    assert.doesNotMatch(await onceAnswered(call), /REPLAYED/);
-    assert.deepEqual(outbox, ['slow', 'slow']);
+    const read = [await call('ada'), await call('ada'), await call('bob')];
+    assert.deepEqual(read.map((text) => text.includes(REPLAYED)), [false, true, false]);
+    assert.deepEqual(outbox, ['ada', 'bob']);
   });
 }
 
 test("LangChain: a view's tools carry its grant, and the model reads of a replay", async (t) => {
   process.env.LANGSMITH_TRACING = process.env.LANGCHAIN_TRACING_V2 = 'false';
-  const adapter = new MCPAdapter({ servers: { mail: { url } } });
+  const adapter = new MCPAdapter({ servers: { mail: { url: namedUrl } } });
   t.after(() => adapter.close());
   await using grant = await client.grant(job, proof);
   const mail = (await adapter.getClient('mail')) ?? assert.fail();
@@ -285,21 +306,21 @@ test('each round of a call has its own proof, and a loss during the question sto
   assert.deepEqual(outbox, ['ask']);
 });
 
-test('a task runs again only if its result was fetched, and its refusal is noticed', async (t) => {
+test('a call that has started a task is in doubt until the result is fetched', async (t) => {
   const { mail } = await oldClient(t);
   const run = async (to: string, last = 'result') => {
-    const steps = mail.experimental.tasks.callToolStream({ name: 'send', arguments: { to } }, undefined, { task: {} });
+    const { tasks } = fenceTools(mail, { grant: currentGrant() }).experimental;
+    const steps = tasks.callToolStream({ name: 'send', arguments: { to } }, undefined, { task: {} });
     for await (const step of steps) if (step.type === last) return true;
     return false;
   };
   const work = client.withGrant(job, proof, async () => {
     assert.ok(await run('left', 'taskCreated'));
     mayAnswer = true;
-    await until(async () => !(await mail.callTool({ name: 'send', arguments: { to: 'left' } })).isError);
-    for (const to of ['ada', 'ada', 'crash']) await run(to);
+    for (const to of ['ada', 'ada', 'left']) await run(to);
   });
   await assert.rejects(work, CallInDoubt);
-  assert.deepEqual(outbox, ['left', 'ada', 'ada', 'crash']);
+  assert.deepEqual(outbox, ['left', 'ada', 'ada']);
 });
 
 test('the example calls its tool', async () => {
@@ -309,45 +330,51 @@ test('the example calls its tool', async () => {
 test('an unchanged stdio server is fenced', async (t) => {
   const program = resolve('node_modules/@modelcontextprotocol/server-filesystem/dist/index.js');
   const args = ['stdio', ...gatewayFlags(), '--', process.execPath, program, folder];
-  const files = fenceTools(new Client(INFO));
+  const files = new Client(INFO);
   const command = setting('EPOCH_GATEWAY_BIN');
   await files.connect(new StdioClientTransport({ command, args, env: cluster.env, stderr: 'ignore' }));
   t.after(() => files.close());
   await files.listTools();
   const path = `${folder}/report`;
-  const write = (content: string) => files.callTool({ name: 'write_file', arguments: { path, content } });
-  const work = client.withGrant(job, { barriers: [files] }, async () => {
+  const write = (grant: Grant, content: string) =>
+    fenceTools(files, { grant }).callTool({ name: 'write_file', arguments: { path, content } });
+  const work = client.withGrant(job, { barriers: [files] }, async (g) => {
     await cluster.expire(job, { unaware: true });
-    await client.withGrant(job, () => write('by the successor'));
-    await write('late');
+    await client.withGrant(job, (next) => write(next, 'by the successor'));
+    await write(g, 'late');
   });
   await assert.rejects(work, Superseded);
   assert.equal(readFileSync(path, 'utf8'), 'by the successor');
 });
 
-test("however an SDK reports an error, the call does not count for the task's retry", async (t) => {
-  const at = `${await startGateway(`${server}/mcp`, '--mcp', '--proof', '--not-done=503,-32050,-32000')}/mcp`;
-  for (const open of [oldClient, newClient, vercelClient]) {
-    const { send } = await open(t, at);
-    for (const code of [-32050, -32000, -32042, 429, 503, -32603]) {
-      [job, outbox, rejections] = [newJob(), [], [code]];
-      const work = () => send({ to: 'ada' }).catch(() => send({ to: 'bob' }).then(() => send({ to: 'ada' })));
-      for (const attempt of [1, 2]) {
-        await client.withGrant(job, { ...proof, task: job, attempt }, work);
-        assert.deepEqual(outbox, ['bob', 'ada'], `${open.name}, ${code}, attempt ${attempt}`);
-      }
-    }
-  }
+test('a refused call follows to the next epoch, if a step beside it was retried', async (t) => {
+  const handle = await client.withGrant(job, (g) => g.detach());
+  const beside = (attempt: number) =>
+    client.withResumed(handle, { step: 2, attempt, besideFrom: 1, barriers: [new Gateway(namedUrl)] }, () => undefined);
+  let calls = 0;
+  const overtaken: typeof fetch = async (to, init) => {
+    if (typeof init?.body === 'string' && init.body.includes('tools/call') && ++calls === 1) await beside(2);
+    return fetch(to, init);
+  };
+  const mail = new Client(INFO);
+  await mail.connect(new StreamableHTTPClientTransport(new URL(namedUrl), { fetch: overtaken }));
+  t.after(() => mail.close());
+  await beside(1);
+  await client.withResumed(handle, { step: 1 }, (grant) =>
+    fenceTools(mail, { grant }).callTool({ name: 'send', arguments: { to: 'ada' } }),
+  );
+  assert.deepEqual([calls, outbox], [2, ['ada']]);
+  await client.release(handle);
 });
 
 test("a step's retry waits for its earlier attempt's call, and gets the replay", async (t) => {
   const at = `${await startGateway(`${server}/mcp`, '--mcp')}/mcp`;
   const { bind } = await newClient(t, at);
   const handle = await client.withGrant(job, (g) => g.detach());
-  const stuck = await client.resume(handle, { task: job, attempt: 1 });
+  const stuck = await client.resume(handle, { step: 1, attempt: 1 });
   const call = bind(stuck)('slow');
   await until(() => outbox.length);
-  const retry = client.withResumed(handle, { task: job, attempt: 2 }, (g) => bind(g)('slow'));
+  const retry = client.withResumed(handle, { step: 1, attempt: 2 }, (g) => bind(g)('slow'));
   await until(async () => /CALL_IN_FLIGHT.* [1-9]/.test(await (await fetch(new URL('/.epoch/metrics', at))).text()));
   mayAnswer = true;
   await call;
@@ -360,19 +387,19 @@ test("a step that catches its call's abort fails, unless it gets the answer", as
   const { send } = await newClient(t, `${await startGateway(`${server}/mcp`, '--mcp')}/mcp`);
   const handle = await client.withGrant(job, (g) => g.detach());
   const abandonCall = () => abandon((signal) => send({ to: 'slow' }, signal));
-  const asBlock = () => client.withResumed(handle, { task: `${job}/1`, attempt: 1 }, abandonCall);
+  const asBlock = () => client.withResumed(handle, { step: 1, attempt: 1 }, abandonCall);
   const withDisposal = async () => {
-    await using g = await client.resume(handle, { task: `${job}/2`, attempt: 1 });
+    await using g = await client.resume(handle, { step: 2, attempt: 1 });
     await g.run(abandonCall);
   };
   for (const [index, step] of [asBlock, withDisposal].entries()) {
     await assert.rejects(step, (error) => error instanceof CallInFlight && /"send" got no answer/.test(error.message));
-    const retry = client.withResumed(handle, { task: `${job}/${index + 1}`, attempt: 2 }, () => send({ to: 'slow' }));
+    const retry = client.withResumed(handle, { step: index + 1, attempt: 2 }, () => send({ to: 'slow' }));
     assert.match(JSON.stringify(await retry), /REPLAYED/);
     assert.deepEqual(outbox, ['slow']);
     [outbox, mayAnswer] = [[], false];
   }
-  await client.withResumed(handle, { task: `${job}/3`, attempt: 1 }, async () => {
+  await client.withResumed(handle, { step: 3, attempt: 1 }, async () => {
     await abandonCall();
     await send({ to: 'slow' });
   });
@@ -393,7 +420,7 @@ for (const [handling, caught] of Object.entries(FRAMEWORKS)) {
     const upstream = await serve(answerOnce, outage.signal);
     const { bind } = await vercelClient(t, `${await startGateway(`${upstream}/mcp`, '--mcp')}/mcp`);
     const handle = await client.withGrant(job, (g) => g.detach());
-    const step = client.withResumed(handle, { task: job, attempt: 1 }, async (g) => {
+    const step = client.withResumed(handle, { step: 1, attempt: 1 }, async (g) => {
       const send = bind(g);
       await send('ada');
       outage.abort();
@@ -406,7 +433,7 @@ for (const [handling, caught] of Object.entries(FRAMEWORKS)) {
 }
 
 test('a retry that meets the call of a replaced attempt in flight gets its result', async (t) => {
-  const { bind, send } = await newClient(t);
+  const { bind, send } = await newClient(t, namedUrl);
   const stuck = await client.grant(job, { ...proof, task: job, attempt: 1 });
   const call = bind(stuck)('slow');
   await until(() => outbox.length);
