@@ -185,8 +185,6 @@ async fn a_holder_goes_on_after_its_database_fails_over() -> Result<()> {
     run_unattended(&format!("{UNATTENDED}::{test}")).await
 }
 
-/// These tests run in a separate process, because once a program uses a gateway, the package raises
-/// each loss as `Superseded`.
 #[tokio::test]
 #[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
 async fn requests_and_tool_calls_are_fenced_by_a_gateway() -> Result<()> {
