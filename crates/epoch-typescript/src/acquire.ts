@@ -3,10 +3,11 @@
 import { pause } from './clock.js';
 import { findGrant } from './current.js';
 import { AttemptReplaced, EpochError, GIVEN_UP, GrantLost, ScopeHeld, Unavailable, UsageError } from './errors.js';
+import { ToolFence } from './gateway/mcp.js';
+import { isSdkClient } from './gateway/sdks.js';
 import type { Hold } from './hold.js';
 import { holdsOf } from './holds.js';
 import { type BarrierTarget, RAISE_BARRIER } from './lease.js';
-import type { GrantOptions } from './options.js';
 import { advance, type Database } from './postgres/index.js';
 import { onAbort } from './signals.js';
 import { hasProperty } from './values.js';
@@ -29,12 +30,12 @@ const DOUBT_MS = 250;
 const COMMIT_NOTICE_MS = 100;
 
 /** Acquires the hold's scope and raises its barriers. After a failure, neither a wait nor a grant remains. */
-export async function acquire(hold: Hold, { signal, barriers = [] }: GrantOptions): Promise<void> {
+export async function acquire(hold: Hold, signal: AbortSignal | undefined): Promise<void> {
   let cancel = (): void => undefined;
   const cancelled = new Promise<void>((resolve) => (cancel = resolve));
   const stopListening = signal && onAbort(signal, cancel);
   try {
-    await Promise.race([take(hold, barriers), cancelled]);
+    await Promise.race([take(hold), cancelled]);
     signal?.throwIfAborted();
   } catch (error) {
     const { isOpen, mayHoldUnseen } = hold.session;
@@ -45,16 +46,15 @@ export async function acquire(hold: Hold, { signal, barriers = [] }: GrantOption
   }
 }
 
-async function take(hold: Hold, barriers: readonly object[]): Promise<void> {
-  if (!hold.isResumed) await untilEarlierBlocksEnd(hold);
+async function take(hold: Hold): Promise<void> {
+  if (!hold.isStep) await untilEarlierBlocksEnd(hold);
   try {
-    await hold.beforeOpen();
     await hold.begin();
   } catch (error) {
     throw explained(hold, await hold.explain(error));
   }
   try {
-    await raiseBarriers(hold, barriers);
+    await raiseBarriers(hold);
   } catch (error) {
     throw await hold.explain(error);
   }
@@ -69,8 +69,9 @@ async function untilEarlierBlocksEnd(hold: Hold): Promise<void> {
   if (unseen.length > 0) await pause(RELEASE_MS, { event: Promise.all(unseen.map(({ closed }) => closed)) });
 }
 
-async function raiseBarriers(hold: Hold, barriers: readonly object[]): Promise<void> {
-  for (const target of barriers) {
+async function raiseBarriers(hold: Hold): Promise<void> {
+  for (const listed of hold.session.request.barriers) {
+    const target = isSdkClient(listed) ? ToolFence.of(listed) : listed;
     const isDatabase = !hasProperty(target, RAISE_BARRIER);
     await (isDatabase ? advance(hold, target as Database) : (target as BarrierTarget)[RAISE_BARRIER](hold));
     hold.progress();
@@ -84,7 +85,7 @@ function explained(hold: Hold, error: unknown): unknown {
   if (hold.state !== 'open' && !hold.abandonment) return new UsageError('the client was closed during the wait');
   if (!(error instanceof EpochError)) return error;
   // The cluster has refused the handle, so no retry can succeed. Any later loss may be only this process's.
-  if (hold.isResumed && hold.session.certificate === '') return error;
+  if (hold.isStep && hold.session.certificate === '') return error;
   const scope = JSON.stringify(hold.scope);
   const detail = { reason: error.reason, scope: hold.scope };
   if (error instanceof GrantLost || error.reason === 'SESSION_EXPIRED') {

@@ -3,15 +3,15 @@
 import { acquire } from './acquire.js';
 import { ambientDelivery, deliveryOf, optionsFor, refuseLeftoverWork } from './attempts/ambient.js';
 import { Cluster } from './cluster.js';
-import { reissueDetached, releaseDetached } from './detached.js';
 import { UsageError } from './errors.js';
 import { Grant } from './grant.js';
-import { formatHandle, type Handle, parseHandle } from './handle.js';
+import { parseHandle } from './handle.js';
 import { Hold } from './hold.js';
 import { allHolds } from './holds.js';
 import type { ConnectOptions, GrantOptions, ResumeOptions } from './options.js';
 import { listRecords, readRecord, type RecordInfo, type ScopeRecord } from './records.js';
-import { requestOf, resumeRequestOf, routeOf, type Settings, settingsOf } from './settings.js';
+import { type GrantRequest, requestOf, resumeRequestOf, routeOf, type Settings, settingsOf } from './settings.js';
+import { type Step, stepOf } from './step.js';
 import { testHooks } from './test-hooks.js';
 import { checkScope, isGenerator } from './values.js';
 
@@ -50,7 +50,7 @@ export class Client {
    * released, and expires. In Deno, an uncaught error leaves every grant to expire.
    */
   async grant(scope: string, options: GrantOptions = {}): Promise<Grant> {
-    return new Grant(await this.#take({ scope }, options));
+    return new Grant(await this.#acquire(scope, options));
   }
 
   /**
@@ -62,42 +62,34 @@ export class Client {
   async withGrant<T>(scope: string, ...rest: [Work<T>] | [GrantOptions | undefined, Work<T>]): Promise<T> {
     const [options = {}, work] = rest.length === 1 ? [{}, rest[0]] : rest;
     checkWork(work, 'withGrant()', 'client.grant()');
-    return Grant.within(await this.#take({ scope }, options), work);
+    return Grant.within(await this.#acquire(scope, options), work);
   }
 
   /**
-   * Continues a grant that an earlier step has detached, with the same epoch. Throws `GrantLost` if that grant has
-   * ended: this call never acquires.
+   * Continues a detached grant in one step of its run. Throws `GrantLost` if the grant has ended, because this call
+   * never acquires. Throws `AttemptReplaced` if the step's retry or a later step has begun.
+   *
+   * A retry or a later step takes the next epoch, so guards refuse the attempts before it.
    *
    * The end of an `await using` block, of the client or of the process only stops this step's renewal. To free the
    * scope, call `g.release()` or `client.release(handle)`.
-   *
-   * The grant's `task` and `attempt` are this step's. With an attempt, each guarded transaction asks the cluster
-   * whether a higher attempt has begun, so it fails while the cluster does not answer.
    */
-  async resume(handle: string, options: ResumeOptions = {}): Promise<Grant> {
-    return new Grant(await this.#take(parseHandle(handle), options));
+  async resume(handle: string, options: ResumeOptions): Promise<Grant> {
+    return new Grant(await this.#resume(handle, options));
   }
 
   /** Resumes a grant while `work` runs, and makes it the `currentGrant()` of `work`. It does not release the grant. */
-  withResumed<T>(handle: string, work: Work<T>): Promise<T>;
-  withResumed<T>(handle: string, options: ResumeOptions | undefined, work: Work<T>): Promise<T>;
-  async withResumed<T>(handle: string, ...rest: [Work<T>] | [ResumeOptions | undefined, Work<T>]): Promise<T> {
-    const [options = {}, work] = rest.length === 1 ? [{}, rest[0]] : rest;
+  async withResumed<T>(handle: string, options: ResumeOptions, work: Work<T>): Promise<T> {
+    // Check the options first, so that a call without them names what it lacks.
+    stepOf(parseHandle(handle), options);
     checkWork(work, 'withResumed()', 'client.resume()');
-    return Grant.within(await this.#take(parseHandle(handle), options), work);
+    return Grant.within(await this.#resume(handle, options), work);
   }
 
   /** Releases a detached grant. Steps that still run lose it. Returns false if its session had already ended. */
   async release(handle: string): Promise<boolean> {
-    return releaseDetached(this.#open(), parseHandle(handle));
-  }
-
-  /** @internal Moves a detached grant to the next epoch, and returns the new handle. */
-  async reissue(handle: string, options: GrantOptions, requestId: number): Promise<string> {
-    const old = parseHandle(handle);
-    const request = requestOf(old.scope, options, this.#settings);
-    return formatHandle(await reissueDetached(this.#open(), old, request, requestId));
+    const path = `/v1/sessions/${parseHandle(handle).sessionId}`;
+    return (await this.#open().call<{ closed: boolean }>({ method: 'DELETE', path })).body.closed;
   }
 
   /** Reads a scope's record. This needs no grant. */
@@ -129,28 +121,35 @@ export class Client {
     return this.close();
   }
 
-  /** Acquires a scope, or resumes a handle. */
-  async #take(target: { scope: string } | Handle, options: GrantOptions): Promise<Hold> {
-    const handle = 'sessionId' in target ? target : undefined;
-    const settings = this.#settings;
-    const request = handle ? resumeRequestOf(handle, options, settings) : requestOf(target.scope, options, settings);
+  #acquire(scope: string, options: GrantOptions): Promise<Hold> {
+    return this.#take(requestOf(scope, options, this.#settings), options);
+  }
+
+  #resume(handle: string, options: ResumeOptions): Promise<Hold> {
+    const step = stepOf(parseHandle(handle), options);
+    return this.#take(resumeRequestOf(step.handle, options, this.#settings), options, step);
+  }
+
+  /** Acquires a scope, or resumes it for `step`. */
+  async #take(request: GrantRequest, options: GrantOptions, step?: Step): Promise<Hold> {
     options.signal?.throwIfAborted();
     const cluster = this.#open();
     const ambient = request.attempt ? undefined : ambientDelivery();
-    const given = request.attempt ?? settings.attempt;
+    const given = request.attempt ?? this.#settings.attempt;
     const delivery = ambient ?? (given && deliveryOf(given, options));
-    delivery?.use(cluster, request.scope);
+    if (delivery) delivery.isUsed = true;
+    if (!step) delivery?.use(cluster, request.scope);
     if (delivery?.state === 'failed' || delivery?.deadline?.signal.aborted) throw await delivery.refusal(cluster);
     if (delivery?.state === 'returned') refuseLeftoverWork(delivery);
     if (!request.attempt && !ambient) refuseLeftoverWork();
-    const hold = new Hold(cluster, request, delivery, handle);
-    await acquire(hold, options);
+    const hold = new Hold(cluster, request, delivery, step);
+    await acquire(hold, options.signal);
     const current = ambient ? ambientDelivery() : delivery;
     if (!delivery || (current?.state === 'running' && !delivery.deadline?.signal.aborted)) return hold.handOut();
     // The attempt or its block ended during the wait, so the caller is either the next job or abandoned work.
     // Release the grant and start over, so that the checks above apply again.
     await hold.end('before it was handed out');
-    return this.#take(target, ambient ? options : { ...options, ...optionsFor(delivery) });
+    return this.#take(request, ambient ? options : { ...options, ...optionsFor(delivery) }, step);
   }
 
   #open(): Cluster {

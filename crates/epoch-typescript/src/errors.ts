@@ -9,6 +9,11 @@ export type Detail = Readonly<Record<string, unknown>>;
 /** The reason of a `GrantLost` whose cause is that the job system has given up the attempt. */
 export const GIVEN_UP = 'ATTEMPT_GIVEN_UP';
 
+/** Returns the words that end the error of a program which was written for an earlier version. */
+export function upgradeStep(title: string): string {
+  return `(upgrade step "${title}" in the changelog of 0.3.0)`;
+}
+
 const KINDS = Symbol.for('epochd.error.kinds');
 
 /** The base class of the package's errors. Each message says what happened and what to do next. */
@@ -158,8 +163,8 @@ export class Superseded extends Refused {
 }
 
 /**
- * A higher attempt of the task has begun. Stop, and do not acknowledge the job. This error is also a
- * `GrantLost`.
+ * A higher attempt of the task, or a later step of the run, has begun. Stop, and do not acknowledge the job. This
+ * error is also a `GrantLost`.
  *
  * After a loss, the block's end and `g.transaction` query the cluster for up to 3 s to detect this cause.
  * `g.check()`, `g.signal`, `g.admit` and gateways report the plain loss at once.
@@ -167,8 +172,8 @@ export class Superseded extends Refused {
 export class AttemptReplaced extends Superseded {
   protected static override readonly kinds = ['AttemptReplaced', ...Superseded.kinds];
   declare readonly _AttemptReplaced: never;
-  /** The higher attempt's number. */
-  readonly replacedBy: number = Number(this.detail.replaced_by);
+  /** The higher attempt's number. In a step it is known only if `resume` throws the error. */
+  readonly replacedBy = this.detail.replaced_by as number | undefined;
 }
 
 /** The cluster was restored from a backup after it issued this grant. This error is also a `GrantLost`. */

@@ -22,13 +22,13 @@ const AT_THE_END = 'at the end of its block, or by release()';
 /** A scope that this worker holds. The types `Database` and `Transaction` list what the database methods accept. */
 export class Grant {
   readonly scope: string;
-  /** The fencing token: higher than that of every earlier grant of the scope. */
-  readonly epoch: number;
   /** The incarnation that issued the epoch. It changes when a backup is restored. */
   readonly incarnation: string;
-  /** This worker's name. */
+  /** This worker's name, or in a step that of the run's holder. */
   readonly holder: string;
-  /** The task and the number of the attempt that the grant belongs to, if there is one. */
+  /** The position of the step that has resumed the grant. */
+  readonly step: number | undefined;
+  /** The task and the number of the attempt that the grant belongs to, if any. A step's task is `RUN_ID/STEP`. */
   readonly task: string | undefined;
   readonly attempt: number | undefined;
   readonly #hold: Hold;
@@ -38,11 +38,11 @@ export class Grant {
   /** @internal */
   constructor(hold: Hold) {
     this.scope = hold.scope;
-    this.epoch = hold.epoch;
     this.incarnation = hold.incarnation;
     this.holder = hold.holder;
-    this.task = hold.attempt?.task;
-    this.attempt = hold.attempt?.attempt;
+    this.step = hold.session.step?.position;
+    this.task = hold.task;
+    this.attempt = (hold.session.step ?? hold.attempt)?.attempt;
     this.#hold = hold;
     register(this, hold);
   }
@@ -63,6 +63,16 @@ export class Grant {
     } finally {
       await grant.#end();
     }
+  }
+
+  /** The fencing token: higher than that of every earlier grant of the scope. In a step, it can rise. */
+  get epoch(): number {
+    return this.#hold.epoch;
+  }
+
+  /** Names the run. The id is equal in the grant and in all steps that resume it, and in no other grant. */
+  get runId(): string {
+    return this.#hold.runId;
   }
 
   /** The signed proof of this grant. It is renewed in the background, so read this property for each use. */
@@ -114,12 +124,15 @@ export class Grant {
     this.#hold.progress();
   }
 
-  /** Returns an intent id that all attempts of the task share. Give each of a job's effects its own `step`. */
-  taskIntent(step = ''): string {
-    if (this.task !== undefined) return taskIntent(this.task, step);
+  /**
+   * Returns an intent id that all attempts of the task share. Give each of a job's actions its own `name`: a second use
+   * of an id in one attempt throws `IntentReused`.
+   */
+  taskIntent(name = ''): string {
+    if (this.task !== undefined) return taskIntent(this.task, name);
     throw new UsageError(
       'this grant has no task; give it task and attempt, or await it within withAttempt(), fenceJobs() or ' +
-        'fenceActivities (local activities have no task)',
+        'fenceActivities (a local activity has a task only in withWorkflowGrant())',
     );
   }
 
@@ -145,7 +158,7 @@ export class Grant {
    * acquire it.
    *
    * Throws `Refused` or `GrantLost`, and nothing of the transaction is then stored. Throws `UsageError` for a
-   * pool, or for a connection without `BEGIN`.
+   * pool, for a connection without `BEGIN`, and for a database that has had no barrier.
    *
    * The package wraps the connection's query method until the transaction ends.
    */
@@ -172,7 +185,8 @@ export class Grant {
    * `$1`, `$2` and so on. On a replay, the statement does not run.
    *
    * On a pool of pg or of postgres.js 4, this usually takes one round trip. If the connection breaks, the write may
-   * be stored, and is never sent again. With an `intent`, you can safely repeat it.
+   * be stored, and is never sent again. With an `intent`, you can safely repeat it. Without a `payload`, another
+   * statement or other values under that intent throw `IntentReused`.
    */
   execute<Row = Record<string, unknown>>(
     db: Database,

@@ -1,22 +1,20 @@
 // A `Hold` ties one grant's block to its session. The session outlasts the block while an admitted
 // transaction is open.
-//
-// All steps of a resumed grant share its epoch, so the fence cannot tell a step's attempts apart. A resumed hold
-// with an attempt therefore has a second session, without a grant, which a higher attempt ends.
 
 import type { Delivery } from './attempts/delivery.js';
+import { replacementFor } from './attempts/replacement.js';
 import type { TaskAttempt } from './attempts/task.js';
 import { after } from './clock.js';
 import type { Cluster } from './cluster.js';
-import { requireOtherTask } from './detached.js';
-import { GrantLost, UsageError } from './errors.js';
+import { AttemptReplaced, GrantLost, Superseded, UsageError } from './errors.js';
 import { BlockCalls } from './gateway/block-calls.js';
-import { formatHandle, type Handle } from './handle.js';
+import { formatHandle } from './handle.js';
 import { addHold, removeHold } from './holds.js';
 import type { Lease } from './lease.js';
 import { Session } from './session.js';
 import type { GrantRequest } from './settings.js';
 import { onAbort, polling } from './signals.js';
+import { runIdOf, type Step } from './step.js';
 import type { ChainDocuments } from './trust-chain.js';
 import { warn } from './warn.js';
 
@@ -31,6 +29,7 @@ const SETTLED = Promise.resolve();
 export class Hold implements Lease {
   readonly scope: string;
   readonly guardSchema: string;
+  readonly needsBarriers: boolean;
   readonly signal: AbortSignal;
   readonly gatewayCalls = new BlockCalls();
   isUnaware = false;
@@ -46,10 +45,7 @@ export class Hold implements Lease {
   readonly #session: Session;
   readonly #delivery: Delivery | undefined;
   readonly #lost = new AbortController();
-  /** The handle, if the grant is resumed. */
-  readonly #handle: Handle | undefined;
   readonly #dismissed: AbortController | undefined;
-  #stepSession: Session | undefined;
   #stopListening: (() => void) | undefined;
   #abandonment: GrantLost | undefined;
   #refusal: GrantLost | undefined;
@@ -58,17 +54,18 @@ export class Hold implements Lease {
   #markClosed: (() => void) | undefined;
   #cancelTimer: (() => void) | undefined;
 
-  constructor(cluster: Cluster, request: GrantRequest, delivery: Delivery | undefined, handle?: Handle) {
+  constructor(cluster: Cluster, request: GrantRequest, delivery: Delivery | undefined, step?: Step) {
     this.scope = request.scope;
     this.guardSchema = cluster.settings.guardSchema;
+    this.needsBarriers = request.needsBarriers;
     this.#delivery = delivery;
     const attempt = delivery?.attemptFor?.(request.scope) ?? delivery?.attempt;
-    this.#handle = handle;
-    this.#session = new Session(cluster, { ...request, attempt }, () => this.#review());
+    const numbered = step && { ...step, attempt: step.attempt ?? attempt?.attempt };
+    this.#session = new Session(cluster, { ...request, attempt }, numbered, () => this.#review());
     this.signal = polling(this.#lost.signal, () => this.loss());
     this.closed = new Promise((resolve) => (this.#markClosed = resolve));
     const givenUp = delivery?.deadline?.signal;
-    if (givenUp ?? handle) this.#dismissed = new AbortController();
+    if (givenUp ?? step) this.#dismissed = new AbortController();
     this.dismissal = this.#dismissed?.signal;
     this.#stopListening = givenUp && onAbort(givenUp, () => this.dismiss(givenUp.reason as GrantLost));
     addHold(this);
@@ -78,21 +75,22 @@ export class Hold implements Lease {
     return this.#session;
   }
 
-  get sessions(): Session[] {
-    return this.#stepSession ? [this.#session, this.#stepSession] : [this.#session];
-  }
-
-  get isResumed(): boolean {
-    return this.#handle !== undefined;
-  }
-
   get isStep(): boolean {
-    return this.isResumed && this.attempt !== undefined;
+    return this.#session.step !== undefined;
+  }
+
+  get runId(): string {
+    return runIdOf(this.#session.handle);
+  }
+
+  get task(): string | undefined {
+    const { step } = this.#session;
+    return step ? `${this.runId}/${step.position}` : this.attempt?.task;
   }
 
   get abandonment(): GrantLost | undefined {
-    // These reads check the clock, and call `dismiss` if the time is over.
-    if (!this.#delivery?.deadline?.signal.aborted) this.#stepSession?.loss();
+    // Reading the deadline's signal checks the clock, and calls `dismiss` if the time is over.
+    void this.#delivery?.deadline?.signal.aborted;
     return this.#abandonment;
   }
 
@@ -119,23 +117,12 @@ export class Hold implements Lease {
 
   /** Acquires or resumes the grant. */
   async begin(): Promise<void> {
-    if (!this.#handle) return this.#session.acquire();
-    await this.#session.resume(this.#handle);
-    const { cluster, request, ttlMs } = this.#session;
-    if (request.attempt) await requireOtherTask(cluster, this.#handle, request.attempt.task);
-    if (this.#delivery && !this.loss()) {
-      this.#stepSession = new Session(cluster, { ...request, ttlMs }, () => this.#loseStep());
-      await this.#stepSession.openEmpty();
-    }
-    this.signal.throwIfAborted();
+    if (!this.isStep) await this.#delivery?.beforeOpen?.(this.#session.cluster);
+    await this.#session.begin();
   }
 
-  stepTimeLeftMs(): number | undefined {
-    return this.#handle && this.#delivery?.deadline?.leftMs();
-  }
-
-  async confirmStep(): Promise<void> {
-    if (this.#handle && this.#delivery) await this.#delivery.confirm(this.#session.cluster);
+  follow(refusedEpoch: number): Promise<boolean> {
+    return this.#session.follow(refusedEpoch);
   }
 
   certificate(): string {
@@ -178,10 +165,6 @@ export class Hold implements Lease {
     this.#review();
   }
 
-  async beforeOpen(): Promise<void> {
-    await this.#delivery?.beforeOpen?.(this.#session.cluster);
-  }
-
   recordWrite(intent: string, isReplayed: boolean): void {
     this.#delivery?.recordWrite?.(this.scope, intent, isReplayed);
   }
@@ -216,9 +199,12 @@ export class Hold implements Lease {
     if (!mustExpire) this.#close(loss);
   }
 
-  /** Returns `AttemptReplaced` if `error` is a loss and a higher attempt has begun. Otherwise returns `error`. */
-  explain(error: unknown): Promise<unknown> {
-    return this.#delivery?.explain(this.#session.cluster, error) ?? Promise.resolve(error);
+  /** Returns `AttemptReplaced` if `error` is a loss and a higher attempt or later step has begun, and else `error`. */
+  async explain(error: unknown): Promise<unknown> {
+    if (!this.isStep) return this.#delivery ? this.#delivery.explain(this.#session.cluster, error) : error;
+    const loss = this.#session.loss();
+    const isOwnLoss = error instanceof Superseded && !(error instanceof AttemptReplaced) && this.#refusal !== undefined;
+    return isOwnLoss && loss instanceof AttemptReplaced ? replacementFor(loss, error) : error;
   }
 
   progress(): void {
@@ -263,7 +249,7 @@ export class Hold implements Lease {
 
   /**
    * Ends the block as `end` does, but also releases a resumed grant. A step that has lost the grant does not release
-   * it, because the step's retry or a later epoch may be using the session.
+   * it, because the step's retry or a later step may be using the session.
    */
   async release(when: string): Promise<void> {
     if (!this.#session.isKept || this.isDetached || this.realLoss()) return this.end(when);
@@ -290,13 +276,6 @@ export class Hold implements Lease {
     if (this.state === 'closing') await this.closed;
   }
 
-  #loseStep(): void {
-    const message =
-      `this step has lost the grant of ${JSON.stringify(this.scope)} at epoch ${this.epoch}: a higher attempt has ` +
-      "begun, or the step's keepalives went unanswered for the TTL; stop, and leave the step to its retry";
-    this.dismiss(new GrantLost(message, { reason: 'SESSION_EXPIRED' }));
-  }
-
   #review(): void {
     const loss = this.loss();
     if (!loss) return;
@@ -320,7 +299,7 @@ export class Hold implements Lease {
     this.state = 'closing';
     this.#stopListening?.();
     this.#stopListening = undefined;
-    void Promise.all(this.sessions.map((session) => session.end(cause))).then(() => {
+    void this.#session.end(cause).then(() => {
       removeHold(this);
       this.#markClosed?.();
       // Drop these references. Promises and timers retain their async context, and with it the previous job's grant.

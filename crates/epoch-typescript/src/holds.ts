@@ -30,7 +30,7 @@ function releaseForgotten(): void {
 
 function releaseAtExit(): void {
   const holds = allHolds().filter((hold) => !hold.needsExpiry);
-  const sessions = holds.flatMap((hold) => hold.sessions);
+  const sessions = holds.map((hold) => hold.session);
   const live = sessions.filter((each) => each.isOpen && each.cluster.settings.wantsThread && !each.wasLost);
   partAtExit(live.map((each) => ({ ...each.address, isKept: each.isKept })));
   // Mark the grants as lost, so that a later exit handler does not believe that it still holds them.

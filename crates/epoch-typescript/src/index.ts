@@ -14,7 +14,7 @@
 // | A lease's end | `keepalive/cell.ts` keeps the end time in shared memory, so a check needs no event loop. |
 // | Taking a grant | `acquire.ts` opens a session (`session.ts`), and `hold.ts` ties it to the caller's block. |
 // | The open | `opening.ts` opens and acquires in one call, and tracks whether the outcome is unknown. |
-// | Steps | A detached grant's handle (`handle.ts`), and the calls that need only a handle (`detached.ts`). |
+// | Steps | A detached grant's handle (`handle.ts`), and a step's request to resume it (`step.ts`). |
 // | Using a grant | The interface for users (`grant.ts`), and the interface for drivers (`lease.ts`). |
 // | Records | Reads and writes (`records.ts`), and the order of the writes (`record-order.ts`). |
 // | Certificates | `certificates.ts` replaces certificates before they expire, and when their key is retired. `trust-chain.ts` caches the trust bundles, which `postgres/courier.ts` delivers to guards. |

@@ -8,16 +8,18 @@ import type { ChainDocuments } from './trust-chain.js';
 /** There is one `Lease` for each grant. It may come from another copy of the package. */
 export interface Lease {
   readonly scope: string;
+  /** The current epoch. It rises when a step follows. Read it together with `certificate()`. */
   readonly epoch: number;
   readonly incarnation: string;
   readonly holder: string;
-  /**
-   * The grant's attempt. All grants of one run of a job's function share this object. A lease from an older
-   * copy of the package may lack the field.
-   */
-  readonly attempt?: TaskAttempt | undefined;
-  /** Whether an attempt of a task has resumed the grant. A lease from an older copy of the package lacks the field. */
-  readonly isStep?: boolean;
+  /** The attempt that encloses the grant or the step. All grants of one run of a job's function share this object. */
+  readonly attempt: TaskAttempt | undefined;
+  /** The name from which `taskIntent` derives: the step's, or else the attempt's. */
+  readonly task: string | undefined;
+  /** Whether a step has resumed the grant. */
+  readonly isStep: boolean;
+  /** False if the user has waived the rule that a write needs a barrier in its database. */
+  readonly needsBarriers: boolean;
   /** The schema of the PostgreSQL guard: lower-case letters, digits and `_`, without quotes. */
   readonly guardSchema: string;
   /** A signal that aborts as soon as `loss()` returns an error. */
@@ -28,8 +30,7 @@ export interface Lease {
   /** Set if the grant has outlived its attempt. Even an admitted transaction must not commit after that. */
   readonly abandonment?: GrantLost | undefined;
   /**
-   * Aborts with the `abandonment` when the job system gives up the attempt, or a step's higher attempt begins. Open
-   * transactions then roll back at once.
+   * Aborts with the `abandonment` when the job system gives up the attempt. Open transactions then roll back at once.
    */
   readonly dismissal?: AbortSignal | undefined;
 
@@ -53,15 +54,16 @@ export interface Lease {
   /** Marks the grant as lost, with a guard's refusal as the cause. */
   lose(cause: GrantLost): void;
   progress(): void;
-  /** If the grant is resumed by an attempt with a deadline, returns the time until that deadline. */
-  stepTimeLeftMs?(): number | undefined;
-  /** If the grant is resumed by an attempt, throws unless the cluster confirms that no higher attempt has begun. */
-  confirmStep?(): Promise<void>;
+  /**
+   * Call this after a resource has refused `refusedEpoch` as superseded, and before `lose`. Resolves to true if this is
+   * a step that goes on under a higher epoch: repeat the call then. Otherwise the refusal stands.
+   */
+  follow(refusedEpoch: number): Promise<boolean>;
   /**
    * Tells the grant's attempt that a guard replayed a write, or that the write may have taken effect. A lease from
    * an older copy of the package lacks the method.
    */
-  recordWrite?(intent: string, isReplayed: boolean): void;
+  recordWrite(intent: string, isReplayed: boolean): void;
   /** Keeps the scope held until `ended` settles, even after the block's end. `end` does not wait for `ended`. */
   keepFor(ended: Promise<unknown>): void;
   /** Ends the block, and never rejects. `when` completes the message "the grant was released ...". */

@@ -46,12 +46,11 @@ export class Opening {
     private readonly cluster: Cluster,
     private readonly request: GrantRequest,
     holder: { holder: string; holder_key: string | undefined },
-    isEmpty: boolean,
   ) {
     const { ttlMs, stallLimitMs, attempt } = request;
     const acquire = { ...acquireFields(request, FIRST_REQUEST_ID), first_sent_ms: wallMs() };
     const terms = { ttl: `${ttlMs}ms`, open_id: randomUUID(), stall_limit: stallLimitMs && `${stallLimitMs}ms` };
-    const isPlain = isEmpty || cluster.plainOpens.isActive;
+    const isPlain = cluster.plainOpens.isActive;
     this.#body = { ...holder, ...terms, ...attempt, acquire: isPlain ? undefined : acquire };
   }
 

@@ -29,6 +29,8 @@ export interface ConnectOptions {
    */
   task?: string | undefined;
   attempt?: number | undefined;
+  /** The databases and gateways in which every grant and every step raises a barrier. See `GrantOptions`. */
+  barriers?: readonly object[] | undefined;
   /** How long one call may take, retries included. Default: 10 s. */
   deadline?: Duration | undefined;
   token?: string | undefined;
@@ -85,12 +87,27 @@ export interface GrantOptions {
   signatures?: number | undefined;
   /** Whether each call to a gateway is signed with a key that only this grant has. Default: false. */
   proof?: boolean | undefined;
-  /** Databases and gateways in which to raise a barrier. The grant is returned once every barrier is committed. */
+  /**
+   * Databases and gateways in which to raise a barrier, besides the client's. The grant is returned once every barrier
+   * is committed. A write to a database without a barrier throws `UsageError`. An empty list allows such writes: it
+   * states that you read only inside guarded transactions.
+   */
   barriers?: readonly object[] | undefined;
 }
 
-/**
- * The options of `resume`. `task` and `attempt` name the step that resumes the grant, and `signal` cancels the call.
- * All other terms are those that the grant was acquired with.
- */
-export type ResumeOptions = Pick<GrantOptions, 'signal' | 'task' | 'attempt' | 'barriers'>;
+/** The options of `resume`. All other terms are those that the grant was acquired with. */
+export interface ResumeOptions extends Pick<GrantOptions, 'signal' | 'barriers'> {
+  /** The step's position, from 1. It rises in the run, and is equal in all attempts of the step. */
+  step: number;
+  /**
+   * The attempt's number, from 1. Without one, the attempt that resumes last counts as the step's retry. Default: that
+   * of the enclosing `withAttempt`, job or activity.
+   */
+  attempt?: number | undefined;
+  /** The steps from this position on may run side by side with this one. Lower ones are over. Default: `step`. */
+  besideFrom?: number | undefined;
+  /** Positions at or above `besideFrom` that are over too. */
+  givenUp?: readonly number[] | undefined;
+  /** The run's holder from this step on. Default: the present one. */
+  holder?: string | undefined;
+}

@@ -9,23 +9,23 @@ import { setMaxListeners } from 'node:events';
 import { type Certified, jwtPart } from './certificates.js';
 import { nowMs } from './clock.js';
 import type { Cluster } from './cluster.js';
-import { goneOr } from './detached.js';
 import { EpochError, GrantLost } from './errors.js';
 import type { Handle } from './handle.js';
 import { HolderKey } from './holder-key.js';
-import { LeaseCell, type Loss } from './keepalive/cell.js';
+import { LeaseCell, type Loss, lossFor } from './keepalive/cell.js';
 import { Keepalives, startThread } from './keepalive/index.js';
 import type { Address } from './keepalive/keeper.js';
 import type { Held } from './keepalive/renewal.js';
 import { acquireFields, FIRST_REQUEST_ID, type Granted, type Opened, Opening, withoutAttempts } from './opening.js';
 import type { GrantRequest } from './settings.js';
+import { refusalOf, resumeCall, type Resumed, type Step, stepReplaced } from './step.js';
 import type { Limits } from './transport/call.js';
 import type { Answer } from './transport/try.js';
 import type { Call } from './transport/pool.js';
 import { durationMs } from './values.js';
 import { warn } from './warn.js';
 
-const CAUSES: Record<Loss, string> = {
+const CAUSES: Record<Exclude<Loss, 'replaced'>, string> = {
   expired: 'the cluster no longer has its session',
   lapsed: 'no keepalive was acknowledged within its TTL',
   stalled: 'progress() was not called within its stall limit',
@@ -62,7 +62,6 @@ export class Session implements Certified {
   readonly #over = new AbortController();
   readonly #renewalKey = ++lastKey;
   #id = '';
-  #isEmpty = false;
   #opening: Opening | undefined;
   #opened: Promise<string> | undefined;
   /** The grant that came with the last answer to the open. */
@@ -73,6 +72,7 @@ export class Session implements Certified {
   constructor(
     readonly cluster: Cluster,
     readonly request: GrantRequest,
+    readonly step: Step | undefined,
     private readonly onLoss: () => void,
   ) {
     this.ttlMs = request.ttlMs;
@@ -100,7 +100,9 @@ export class Session implements Certified {
     return this.#loss !== undefined;
   }
 
+  /** The run's handle, which no step changes. */
   get handle(): Handle {
+    if (this.step) return this.step.handle;
     const { scope, audience, signatures } = this.request;
     return { sessionId: this.#id, scope, epoch: this.epoch, audience, signatures };
   }
@@ -110,7 +112,15 @@ export class Session implements Certified {
     return { id: this.#id, key: this.#renewalKey, client, route: pool.route, preferred: pool.preferred };
   }
 
-  async acquire(): Promise<void> {
+  /** Acquires the scope, or resumes the grant for the step. */
+  async begin(): Promise<void> {
+    await (this.step ? this.#resume(this.step) : this.#acquire());
+    this.cluster.certificates.add(this);
+    const loss = this.loss();
+    if (loss) throw loss;
+  }
+
+  async #acquire(): Promise<void> {
     const { signal } = this.#over;
     await this.#start();
     if (!this.#firstGrant) {
@@ -119,38 +129,44 @@ export class Session implements Certified {
       const held = this.#accept(answer);
       this.#keepalives?.order({ kind: 'hold', key: this.#renewalKey, held });
     }
-    this.cluster.certificates.add(this);
-    const loss = this.loss();
-    if (loss) throw loss;
   }
 
-  /** Opens the session without a grant. Such a session only stands for its attempt. */
-  openEmpty(): Promise<void> {
-    this.#isEmpty = true;
-    return this.#start();
-  }
-
-  /** Begins to renew a detached grant, and gets a certificate for it. It never opens a session or acquires. */
-  async resume(handle: Handle): Promise<void> {
+  /** Begins to renew a detached grant. It never opens a session or acquires. */
+  async #resume(step: Step): Promise<void> {
     const { signal } = this.#over;
     this.isKept = true;
     if (this.cluster.settings.wantsThread) await startThread();
-    this.#id = handle.sessionId;
-    this.epoch = handle.epoch;
+    this.#id = step.handle.sessionId;
     try {
       const { body, sentMs } = await this.#sendKeepalive({ signal });
       this.ttlMs = durationMs('ttl', body.ttl);
       this.cell.renew(sentMs, this.ttlMs);
-      await this.certify();
+      this.#adopt(await this.cluster.call<Resumed>(resumeCall(step, { follow: false }), { signal }));
     } catch (error) {
-      throw goneOr(handle, error);
+      throw refusalOf(step, error);
     }
     signal.throwIfAborted();
-    const { sub, fence } = jwtPart(this.certificate, 1) as { sub: string; fence: { incarnation: string } };
-    this.holder = sub;
-    this.incarnation = fence.incarnation;
-    this.#keepAlive({ scope: handle.scope, epoch: handle.epoch });
-    this.cluster.certificates.add(this);
+    this.holder = String(jwtPart(this.certificate, 1).sub);
+    this.#keepAlive({ scope: step.handle.scope, epoch: this.epoch });
+  }
+
+  /** Moves a step to its run's current epoch. Resolves to whether it is known to go on above `endedEpoch`. */
+  async follow(endedEpoch: number): Promise<boolean> {
+    const { signal } = this.#over;
+    if (!this.step || this.loss() || signal.aborted) return false;
+    if (this.epoch > endedEpoch) return true;
+    try {
+      this.#adopt(await this.cluster.call<Resumed>(resumeCall(this.step, { follow: true }), { signal }));
+      return this.epoch > endedEpoch;
+    } catch (error) {
+      const loss = lossFor(error);
+      if (loss) this.#lose(loss);
+      return false;
+    }
+  }
+
+  #adopt({ body: { grant }, sentMs }: Answer<Resumed>): void {
+    if (grant.epoch > this.epoch) this.#accept({ body: grant, sentMs });
   }
 
   /**
@@ -163,24 +179,29 @@ export class Session implements Certified {
     return this.#loss;
   }
 
-  /** Makes a call that the cluster serves only while the grant is current. */
+  /** Makes a call that the cluster serves only while the grant is current. A step repeats it after following. */
   async callAsHolder<T>(call: Call, deadlineMs?: number): Promise<T> {
-    const request = { ...call, body: { ...call.body, epoch: this.epoch, session_id: this.#id } };
+    const { epoch } = this;
+    const request = { ...call, body: { ...call.body, epoch, session_id: this.#id } };
     try {
       return (await this.cluster.call<T>(request, { signal: this.#over.signal, deadlineMs })).body;
     } catch (error) {
-      const reason = error instanceof EpochError ? error.reason : undefined;
-      if (reason === 'EPOCH_SUPERSEDED') this.#lose('superseded');
-      if (reason === 'SESSION_EXPIRED') this.#lose('expired');
+      const loss = lossFor(error);
+      if (loss === 'superseded' && (await this.follow(epoch))) return this.callAsHolder(call, deadlineMs);
+      if (loss) this.#lose(loss);
       throw this.loss() ?? error;
     }
   }
 
   async certify(): Promise<string> {
     const requestedMs = nowMs();
-    this.certificate = await this.certifyFor([]);
+    const { epoch } = this;
+    const certificate = await this.certifyFor([]);
+    // If a step has followed meanwhile, the answer may be of the ended epoch, and the step has a fresh certificate.
+    if (epoch !== this.epoch) return this.certificate;
+    this.certificate = certificate;
     this.certifiedMs = requestedMs;
-    return this.certificate;
+    return certificate;
   }
 
   async certifyFor(moreAudience: string[]): Promise<string> {
@@ -228,9 +249,8 @@ export class Session implements Certified {
         });
       }
       // Unless the grant is lost, retry for a whole TTL: an unanswered call may just have renewed the session.
-      const leftMs = this.wasLost ? this.cell.endMs - nowMs() : this.ttlMs;
-      // A session without a grant blocks nobody, so it must not delay its step's end.
-      const deadlineMs = this.#isEmpty ? Math.min(leftMs, LAST_KEEPALIVE_MS) : leftMs;
+      const deadlineMs = this.wasLost ? this.cell.endMs - nowMs() : this.ttlMs;
+      if (this.step && !(await this.#releaseAsStep(this.step))) return;
       if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, { deadlineMs });
     } catch (error) {
       const scope = JSON.stringify(this.request.scope);
@@ -238,6 +258,25 @@ export class Session implements Certified {
     }
     // Drop the promise, because it retains the caller's async context.
     this.#opened = undefined;
+  }
+
+  /**
+   * Releases the run's grant, unless this attempt is no longer wanted. A stuck attempt may not know that yet, and must
+   * not close the session under its successor. Resolves to whether the grant is released.
+   */
+  async #releaseAsStep(step: Step): Promise<boolean> {
+    const current = await this.cluster.call<Resumed>(resumeCall(step, { follow: true })).catch((error: unknown) => {
+      if (!lossFor(error)) throw error;
+    });
+    if (!current) return false;
+    const body = { scope: step.handle.scope, epoch: current.body.grant.epoch, session_id: this.#id };
+    try {
+      await this.cluster.call({ method: 'POST', path: '/v1/release', body });
+      return true;
+    } catch (error) {
+      if (!lossFor(error)) throw error;
+      return this.#releaseAsStep(step);
+    }
   }
 
   async #start(): Promise<void> {
@@ -254,7 +293,7 @@ export class Session implements Certified {
     const { ttlMs, attempt } = this.request;
     this.#over.signal.throwIfAborted();
     const identity = { holder, holder_key: this.key?.thumbprint };
-    const opening = new Opening(this.cluster, this.request, identity, this.#isEmpty);
+    const opening = new Opening(this.cluster, this.request, identity);
     this.#opening = opening;
     for (let count = 0; count < OPENS_MAX && this.cell.endMs - nowMs() < ttlMs / 2; count++) {
       const body = await this.#sendOpen(opening);
@@ -298,26 +337,35 @@ export class Session implements Certified {
 
   #keepAlive(held: Held | undefined): void {
     const { settings } = this.cluster;
-    const { request } = this;
-    const terms = { ttlMs: this.ttlMs, cell: this.cell.buffer, held, isEmpty: this.#isEmpty };
+    const { request, step } = this;
+    const terms = { ttlMs: this.ttlMs, cell: this.cell.buffer, held, follow: step && resumeCall(step, { follow: true }) };
     const waitEndMs = nowMs() + request.waitMs + settings.deadlineMs;
-    this.#keepalives = new Keepalives(this.#renewalKey, settings.wantsThread, settings.fetch, () => this.loss());
+    this.#keepalives = new Keepalives(this.#renewalKey, settings.wantsThread, settings.fetch, () => this.#heed());
     this.#keepalives.order({ kind: 'track', ...this.address, waitEndMs, ...terms });
+  }
+
+  /** Reads what the keepalives have found: a loss, or a step's next epoch. After a failure, a refusal follows again. */
+  #heed(): void {
+    if (!this.loss() && this.cell.epoch > this.epoch) void this.follow(this.epoch);
   }
 
   #lose(loss: Loss): void {
     if (!this.#keepalives) return;
+    this.#loss = loss === 'replaced' ? stepReplaced(this.step as Step) : this.#errorFor(loss);
+    this.stop(this.#loss);
+    this.onLoss();
+  }
+
+  #errorFor(loss: keyof typeof CAUSES): GrantLost {
     const { scope } = this.request;
     let cause = CAUSES[loss];
-    if (loss === 'lapsed' && !this.#keepalives.isInThread) {
+    if (loss === 'lapsed' && !this.#keepalives?.isInThread) {
       cause += " (without keepalive: 'thread', a blocked event loop sends none)";
     }
-    this.#loss = new GrantLost(
+    return new GrantLost(
       `the grant of ${JSON.stringify(scope)} at epoch ${this.epoch} is lost: ${cause}; ` +
         'stop, and save unwritten work outside the scope',
       { reason: loss === 'superseded' ? 'EPOCH_SUPERSEDED' : 'SESSION_EXPIRED', scope, epoch: this.epoch, cause },
     );
-    this.stop(this.#loss);
-    this.onLoss();
   }
 }

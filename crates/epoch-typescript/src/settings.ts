@@ -15,9 +15,8 @@ import { SIGNATURES_MAX, text, texts, whole } from './values.js';
 
 const ENDPOINTS_DEFAULT = '127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602';
 const CONNECT_OPTIONS =
-  'endpoints holder ttl task attempt deadline token tokenFile ca cert key guardSchema fetch keepalive';
+  'endpoints holder ttl task attempt barriers deadline token tokenFile ca cert key guardSchema fetch keepalive';
 const GRANT_OPTIONS = 'wait signal ttl task attempt stallLimit lockDelay metadata audience signatures proof barriers';
-const RESUME_OPTIONS = 'signal task attempt barriers';
 const FILE_VARIABLES = { tokenFile: 'TOKEN_FILE', ca: 'CA', cert: 'CERT', key: 'KEY' };
 /** A shorter deadline is refused, because the user most likely meant the number as seconds. */
 const DEADLINE_MS_MIN = 100;
@@ -46,6 +45,7 @@ export function settingsOf(options: ConnectOptions) {
     holder: options.holder === undefined ? undefined : checkHolder(options.holder),
     ttlMs: durationMs('ttl', options.ttl ?? '10s', 1000),
     attempt: optionalAttempt(options),
+    barriers: barriersOf(options),
     deadlineMs: durationMs('deadline', options.deadline ?? '10s', DEADLINE_MS_MIN),
     wantsThread: keepalive === 'thread',
     guardSchema,
@@ -55,8 +55,8 @@ export function settingsOf(options: ConnectOptions) {
 
 export function requestOf(scope: string, options: GrantOptions, settings: Settings) {
   checkOptions('grant()', options, GRANT_OPTIONS.split(' '));
-  const { stallLimit, lockDelay = 0, barriers = [], signal } = options;
-  if (!Array.isArray(barriers)) throw new UsageError('barriers must be an array, as in barriers: [pool]');
+  const { stallLimit, lockDelay = 0, signal } = options;
+  const barriers = barriersOf(options);
   if (signal && typeof signal.throwIfAborted !== 'function') {
     throw new UsageError("signal must be an AbortSignal, such as a controller's `signal`");
   }
@@ -71,13 +71,20 @@ export function requestOf(scope: string, options: GrantOptions, settings: Settin
     audience: texts('audience', options.audience ?? []),
     signatures: whole('signatures', options.signatures ?? 1, 1, SIGNATURES_MAX),
     proof: Boolean(options.proof),
+    barriers: [...new Set([...(settings.barriers ?? []), ...(barriers ?? [])])],
+    needsBarriers: (barriers ?? settings.barriers)?.length !== 0,
   };
 }
 
 /** Returns the request of a resumed grant. Its TTL is a placeholder until the cluster has reported the real one. */
 export function resumeRequestOf({ scope, audience, signatures }: Handle, options: ResumeOptions, settings: Settings) {
-  checkOptions('resume()', options, RESUME_OPTIONS.split(' '));
-  return requestOf(scope, { ...options, audience, signatures }, settings);
+  return requestOf(scope, { signal: options.signal, barriers: options.barriers, audience, signatures }, settings);
+}
+
+function barriersOf({ barriers }: Pick<GrantOptions, 'barriers'>): readonly object[] | undefined {
+  if (barriers === undefined) return undefined;
+  if (!Array.isArray(barriers)) throw new UsageError('barriers must be an array, as in barriers: [pool]');
+  return [...(barriers as object[])];
 }
 
 export function routeOf(options: ConnectOptions, { sendsToken = true } = {}): Route {

@@ -28,6 +28,10 @@ const { frames, running } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY]
   running: new Map<string, Delivery>(),
 });
 
+/** Nothing tells when an attempt that is only named in options has ended, so the latest ones are kept. */
+const NAMED_MAX = 1024;
+const named = new Map<string, TaskAttempt>();
+
 /**
  * Runs the job's function, ends the attempt, and returns the outcome without ever rejecting. If `goesOn`
  * returns true for the function's error, the attempt is not ended.
@@ -93,7 +97,18 @@ export function deliveryOf(attempt: TaskAttempt, options: object): Delivery {
   const key = describeAttempt(attempt);
   const origins = [(options as { [ORIGIN]?: () => Delivery })[ORIGIN]?.(), frames.getStore()?.delivery];
   const origin = origins.find((each) => each && describeAttempt(each.attempt) === key);
-  return origin?.state === 'running' ? origin : (running.get(key) ?? origin ?? new Delivery(attempt));
+  return origin?.state === 'running' ? origin : (running.get(key) ?? origin ?? new Delivery(shared(attempt)));
+}
+
+/** Returns one object for all grants that name `attempt` in their options, so that they know each other's intents. */
+function shared(attempt: TaskAttempt): TaskAttempt {
+  const key = describeAttempt(attempt);
+  const known = named.get(key) ?? attempt;
+  named.delete(key);
+  named.set(key, known);
+  const [oldest = ''] = named.keys();
+  if (named.size > NAMED_MAX) named.delete(oldest);
+  return known;
 }
 
 /**

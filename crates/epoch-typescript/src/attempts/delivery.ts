@@ -17,6 +17,8 @@ export class Delivery {
    * The state of the job's function. An attempt that is only named in options has no function, and stays `running`.
    */
   state: 'running' | 'returned' | 'failed' = 'running';
+  /** Whether the attempt has requested or resumed a grant. */
+  isUsed = false;
   /** A higher attempt that a grant has discovered. It is kept even if the job swallows the error. */
   #replaced: { task: string; by: number } | undefined;
   /** The clusters from which this attempt has requested a grant. */
@@ -30,11 +32,6 @@ export class Delivery {
     readonly attempt: TaskAttempt,
     readonly deadline?: Deadline,
   ) {}
-
-  /** Whether the attempt has requested a grant. */
-  get isUsed(): boolean {
-    return this.#clusters.size > 0;
-  }
 
   // The next three methods exist only if another job may have the same task name. See `bullmq/ambiguous.ts`.
 
@@ -51,6 +48,7 @@ export class Delivery {
     for (const hold of this.holds) hold.abandon();
   }
 
+  /** Records that the attempt opens a session for `scope`. */
   use(cluster: Cluster, scope: string): void {
     this.#clusters.add(cluster);
     this.#tasks.add((this.attemptFor?.(scope) ?? this.attempt).task);
@@ -76,7 +74,7 @@ export class Delivery {
   async explain(cluster: Cluster, error: unknown): Promise<unknown> {
     if (!(error instanceof EpochError)) return error;
     if (error instanceof AttemptReplaced) {
-      if (this.#isOwn(error)) this.#replaced = { task: String(error.detail.task), by: error.replacedBy };
+      if (this.#isOwn(error)) this.#replaced = { task: String(error.detail.task), by: Number(error.replacedBy) };
       return error;
     }
     const isLoss = error.reason === 'SESSION_EXPIRED' || error instanceof GrantLost;
@@ -95,13 +93,6 @@ export class Delivery {
     const answers = await Promise.allSettled([...this.#clusters].map((cluster) => this.#ask(cluster)));
     const failure = answers.find((answer) => answer.status === 'rejected');
     if (failure && !this.#replaced) throw failure.reason;
-  }
-
-  /** Throws `AttemptReplaced` if a higher attempt has begun, and `Unavailable` if the cluster does not answer. */
-  async confirm(cluster: Cluster): Promise<void> {
-    await this.#ask(cluster);
-    const replacement = this.knownReplacement();
-    if (replacement) throw replacement;
   }
 
   /**

@@ -15,11 +15,16 @@ export async function highestAttempt(cluster: Cluster, task: string): Promise<nu
   return body.attempt;
 }
 
-/** Builds an `AttemptReplaced`. It keeps the refused write's details from `cause`, so a handler can save the work. */
 export function replacementOf(own: TaskAttempt, replacedBy: number, cause?: unknown): AttemptReplaced {
   const message = `${describeAttempt(own)} was replaced by attempt ${replacedBy}; stop, and leave the job to that one`;
+  return replacementFor({ message, detail: { ...own, reason: 'ATTEMPT_REPLACED', replaced_by: replacedBy } }, cause);
+}
+
+/** Builds an `AttemptReplaced`. It keeps the refused write's details from `cause`, so a handler can save the work. */
+export function replacementFor(own: Pick<EpochError, 'message' | 'detail'>, cause: unknown): AttemptReplaced {
+  const { message } = own;
   const known = cause instanceof EpochError ? cause.detail : {};
-  const detail = { ...known, ...own, message, reason: 'ATTEMPT_REPLACED', replaced_by: replacedBy };
+  const detail = { ...known, ...own.detail, message };
   const error = new AttemptReplaced(message, detail, cause === undefined ? undefined : { cause });
   if (!(cause instanceof Refused)) return error;
   return Object.assign(error, { recorded: cause.recorded, intent: cause.intent, payload: cause.payload });

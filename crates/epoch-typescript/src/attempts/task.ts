@@ -43,6 +43,10 @@ export function taskIntent(task: string, step: string): string {
   return step === '' ? intent : `${intent}:${checkName('step', step, STEP_BYTES_MAX)}`;
 }
 
+export function isTaskIntent(intent: string): boolean {
+  return /^task:[\da-f]{32}(:|$)/.test(intent);
+}
+
 /**
  * Joins a job system's ids into a task name. An id that is too long or has invalid characters is hashed, so
  * that no job is refused for its id.

@@ -1,10 +1,22 @@
 // A lease's state, kept in shared memory so that a check is correct even while the event loop is blocked.
 
-const LOSSES = ['lapsed', 'stalled', 'denied', 'expired', 'superseded'] as const;
+import { EpochError } from '../errors.js';
+
+const LOSSES = ['lapsed', 'stalled', 'denied', 'expired', 'superseded', 'replaced'] as const;
 export type Loss = (typeof LOSSES)[number];
 
-const [END_MS, CAUSE, PROGRESS] = [0, 1, 2];
-const BYTES = 3 * 8;
+const BY_REASON = new Map<unknown, Loss>([
+  ['SESSION_EXPIRED', 'expired'],
+  ['EPOCH_SUPERSEDED', 'superseded'],
+  ['ATTEMPT_REPLACED', 'replaced'],
+]);
+const [END_MS, CAUSE, PROGRESS, EPOCH] = [0, 1, 2, 3];
+const BYTES = 4 * 8;
+
+/** Returns the loss that the cluster reports by refusing a holder's call with `error`. */
+export function lossFor(error: unknown): Loss | undefined {
+  return error instanceof EpochError ? BY_REASON.get(error.reason) : undefined;
+}
 
 /** All times in a cell are on the clock of the thread that holds the grant. */
 export class LeaseCell {
@@ -24,6 +36,15 @@ export class LeaseCell {
 
   get progress(): number {
     return this.#load(PROGRESS);
+  }
+
+  /** The epoch to which a step's keepalives have followed, or 0. */
+  get epoch(): number {
+    return this.#load(EPOCH);
+  }
+
+  set epoch(epoch: number) {
+    this.#store(EPOCH, epoch);
   }
 
   loss(nowMs: number): Loss | undefined {

@@ -14,7 +14,7 @@ const START_MS = 10_000;
 const IDLE_MS = 60_000;
 
 const tracked = new Map<number, Keepalives>();
-const announce = (key: number) => tracked.get(key)?.onLoss();
+const announce = (key: number) => tracked.get(key)?.onChange();
 const timers = new Keeper(announce);
 let thread: { worker: threads.Worker; ready: Promise<void> } | undefined;
 let hasFailed = false;
@@ -96,7 +96,7 @@ export class Keepalives {
     private readonly key: number,
     wantsThread: boolean,
     private readonly fetch: Fetch | undefined,
-    readonly onLoss: () => void,
+    readonly onChange: () => void,
   ) {
     // The thread may have ended while the session was being opened.
     if (wantsThread && !thread) void startThread();

@@ -50,7 +50,8 @@ export class Keeper implements Schedule {
   readonly #links = new Map<string, Link>();
   #timer: { atMs: number; cancel(): void } | undefined;
 
-  constructor(private readonly onLoss: (key: number) => void) {}
+  /** `announce` is called when a renewal is lost, or has followed to a new epoch. */
+  constructor(private readonly announce: (key: number) => void) {}
 
   /**
    * Carries out an order. `sentMs` is on the sender's clock, and is used to align the two threads' clocks. If
@@ -80,7 +81,11 @@ export class Keeper implements Schedule {
 
   lost(key: number): void {
     this.#forget(key);
-    this.onLoss(key);
+    this.announce(key);
+  }
+
+  followed(key: number): void {
+    this.announce(key);
   }
 
   #tick(): void {

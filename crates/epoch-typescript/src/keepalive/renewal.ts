@@ -2,8 +2,9 @@
 
 import { createHash } from 'node:crypto';
 import { EpochError } from '../errors.js';
-import { call } from '../transport/call.js';
-import { LeaseCell, type Loss } from './cell.js';
+import { call, type Limits } from '../transport/call.js';
+import type { Call } from '../transport/pool.js';
+import { LeaseCell, type Loss, lossFor } from './cell.js';
 import type { Link } from './link.js';
 import type { Listener, Notice } from './losses.js';
 
@@ -23,8 +24,8 @@ export interface Terms {
   waitEndMs: number;
   /** The session's grant, if the call that opened the session also acquired the scope. */
   held: Held | undefined;
-  /** Set if the session will never hold a grant. Its end is reported at once all the same. */
-  isEmpty: boolean;
+  /** For a step, the request that follows the run to its current epoch. */
+  follow: Call | undefined;
 }
 
 export interface Held {
@@ -46,6 +47,7 @@ export interface Schedule {
   nowMs(): number;
   wakeAt(ms: number): void;
   lost(key: number): void;
+  followed(key: number): void;
 }
 
 export class Renewal implements Listener {
@@ -73,7 +75,6 @@ export class Renewal implements Listener {
     this.#cell = new LeaseCell(terms.cell);
     this.#dueMs = this.#nextAfter(this.#cell.endMs - terms.ttlMs);
     if (terms.held) this.hold(terms.held);
-    else if (terms.isEmpty) link.losses.add(this);
   }
 
   /** When the lease ends or the next keepalive is due, whichever comes first. */
@@ -124,7 +125,7 @@ export class Renewal implements Listener {
     // final.
     if (!this.#cell.loss(schedule.nowMs())) this.#cell.renew(renewedMs, this.terms.ttlMs);
     try {
-      if (grants_differ) await this.link.keepalives.pass(() => this.#compareGrants());
+      if (grants_differ) await this.link.keepalives.pass(() => this.#checkGrant());
       this.#continueAt(this.#nextAfter(renewedMs));
     } catch (error) {
       this.failed(error instanceof EpochError ? error.reason : undefined);
@@ -146,7 +147,9 @@ export class Renewal implements Listener {
 
   notified({ reason, lost }: Notice): void {
     if (reason === 'SESSION_EXPIRED' || lost?.some(({ kind }) => kind === 'expired')) this.#lose('expired');
-    else if (this.#isAmong(lost)) this.#lose('superseded');
+    else if (!this.terms.follow && this.#isAmong(lost)) this.#lose('superseded');
+    // If this check fails, the next keepalive's digest differs, and repeats it.
+    else if (this.terms.follow && lost?.length) this.#checkGrant().catch(() => undefined);
   }
 
   stop(): void {
@@ -168,11 +171,28 @@ export class Renewal implements Listener {
    * Checks whether the session still has its grant. A differing digest does not prove a loss: it also differs
    * after another scope was transferred to the session.
    */
-  async #compareGrants(): Promise<void> {
+  async #checkGrant(): Promise<void> {
     const limits = { deadlineMs: this.link.periodMs, signal: this.stopped };
+    if (this.terms.follow) return this.#follow(this.terms.follow, limits);
     const request = { method: 'GET', path: this.path } as const;
     const { body } = await call<{ grants?: Held[] }>(this.link.pool, request, limits);
     if (!this.#isAmong(body.grants)) this.#lose('superseded');
+  }
+
+  /** Follows in this thread, so that a step whose event loop is blocked still sees its loss. */
+  async #follow(request: Call, limits: Limits): Promise<void> {
+    try {
+      const { scope, epoch } = (await call<{ grant: Held }>(this.link.pool, request, limits)).body.grant;
+      if (epoch <= (this.#held?.epoch ?? 0)) return;
+      this.#held = { scope, epoch };
+      this.#digest = undefined;
+      this.#cell.epoch = epoch;
+      this.schedule.followed(this.terms.key);
+    } catch (error) {
+      const loss = lossFor(error);
+      if (!loss) throw error;
+      this.#lose(loss);
+    }
   }
 
   #isAmong(grants: Held[] = []): boolean {

@@ -8,7 +8,8 @@ import pg from 'pg';
 import { UsageError } from '../errors.js';
 import type { Grant } from '../grant.js';
 import { sqlState, translated } from '../postgres/failures.js';
-import { admit, advance, transaction, type TransactionOptions } from '../postgres/index.js';
+import { admit, raiseFence, transaction, type TransactionOptions } from '../postgres/index.js';
+import { READS_ARE_FENCED } from '../postgres/write.js';
 import { checkOptions, hasProperty, text } from '../values.js';
 import { viewOf } from '../view.js';
 import { type GrantFor, ThreadScopes, withAdvice } from './scopes.js';
@@ -137,7 +138,7 @@ export class FencedSaver extends PostgresSaver {
   private async barrier(config: Config): Promise<void> {
     const thread = threadOf(config);
     const held = thread === undefined ? undefined : await this.scopes.held(this.scopes.scopeOf(thread));
-    if (held) await advance(held.lease, this.database, held.scope).catch(rethrow);
+    if (held) await raiseFence(held.lease, this.database, held.scope).catch(rethrow);
   }
 
   /**
@@ -159,8 +160,9 @@ export class FencedSaver extends PostgresSaver {
     written.catch(() => undefined);
     const [first, ...others] = await this.scopes.required(threadIds);
     if (!first) return written;
-    return transaction(first.lease, this.database, { scope: first.scope, isolationLevel }, async (client) => {
-      for (const { lease, scope } of others) await admit(lease, client, { scope });
+    const optionsOf = (scope: string) => ({ scope, [READS_ARE_FENCED]: true });
+    return transaction(first.lease, this.database, { ...optionsOf(first.scope), isolationLevel }, async (client) => {
+      for (const { lease, scope } of others) await admit(lease, client, optionsOf(scope));
       open(client);
       return written;
     }).catch(rethrow);

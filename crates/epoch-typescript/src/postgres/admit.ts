@@ -29,6 +29,7 @@ export function admit(lease: Lease, tx: Transaction, options: WriteOptions = {})
     return guarded(lease, tx, isAwaited, async (guard, watch) => {
       const admission = await guard.admit(write);
       addAdmitted({ lease, watch, identity: guard.identity });
+      void watch.ended.then(() => watch.hasFailedToEnd && guard.freeIntent());
       return admission;
     });
   });

@@ -10,6 +10,7 @@ import { nowMs } from '../clock.js';
 import type { ChainDocuments } from '../trust-chain.js';
 import { warn } from '../warn.js';
 import type { Query } from './drivers/driver.js';
+import { databaseName, placeOf } from './places.js';
 
 /** The pause after another importer was in the way, or the connection failed. */
 const PAUSE_MS_UNDECIDED = 5000;
@@ -66,9 +67,7 @@ interface Attempted {
   wasReported?: boolean;
 }
 
-/** The database behind each pool or connection. Deliveries are counted by database, so a new connection costs none. */
-const databases = new WeakMap<object, string>();
-/** For each chain, its deliveries by schema and database. */
+/** For each chain, its deliveries by schema and database. So a new connection costs no delivery. */
 const deliveries = new WeakMap<ChainDocuments, Map<string, Attempted>>();
 
 /** The deliveries to the guard in one schema, behind one pool or connection. */
@@ -77,10 +76,6 @@ export class Courier {
     readonly route: object,
     readonly schema: string,
   ) {}
-
-  learn(database: string): void {
-    databases.set(this.route, database);
-  }
 
   /** Whether a call should deliver the chain. `commits` says whether the call can commit the import by itself. */
   isDue(chain: ChainDocuments, { commits }: { commits: boolean }): boolean {
@@ -132,7 +127,7 @@ export class Courier {
   }
 
   get #key(): string {
-    return `${this.schema} ${databases.get(this.route) ?? ''}`;
+    return `${this.schema} ${placeOf(this.route).database ?? ''}`;
   }
 
   #delivery(chain: ChainDocuments): Attempted {
@@ -159,7 +154,7 @@ export class Courier {
   #report(delivery: Attempted, cause: string): void {
     if (delivery.wasReported) return;
     delivery.wasReported = true;
-    const name = databases.get(this.route)?.replace(/ \d+$/, '') ?? '';
+    const name = databaseName(placeOf(this.route));
     warn(
       `the guard of the database ${name} has not taken the cluster's trust bundles, and may still trust a retired ` +
         `key: ${cause}`,

@@ -16,12 +16,13 @@ import { Courier } from './courier.js';
 import type { BatchEnd, Statement } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { isRolledBack, redact, sqlState, translated } from './failures.js';
-import { admissionAtOnce } from './guard.js';
+import { admissionAtOnce, type Guard } from './guard.js';
+import { isTaken, take } from './intents.js';
 import { FenceWait, mayNest } from './nesting.js';
 import { requireOneStatement } from './one-statement.js';
-import { callFirst, explainDisconnect, inNewTransaction } from './transaction.js';
+import { explainDisconnect, inNewTransaction } from './transaction.js';
 import type { Database, Executed, TransactionOptions } from './types.js';
-import { checkTransaction, type Write } from './write.js';
+import { checkTransaction, withStatement, type Write } from './write.js';
 
 /** The statements that a batch takes. Others, such as CALL, could end its implicit transaction. */
 const PLAIN = /^\s*(insert|update|delete|merge|with|select)\b/i;
@@ -43,21 +44,20 @@ export async function execute(
   statement: Statement,
   options: TransactionOptions,
 ): Promise<Executed<unknown>> {
-  const [write, level] = checkTransaction('execute', lease, options);
+  const [named, level] = checkTransaction('execute', lease, options);
   const { sql, params } = statement;
   if (typeof sql !== 'string') throw new UsageError(`execute takes its statement as a string, not ${kindOf(sql)}`);
   if (!Array.isArray(params)) {
     throw new UsageError(`execute takes its parameters as an array before the options, not ${kindOf(params)}`);
   }
   requireOneStatement(sql);
-  // A step must ask the cluster for a higher attempt before its commit, and a dismissal must roll back.
-  const canBatch = !level && !lease.isStep && !lease.dismissal && !mayNest(lease) && PLAIN.test(sql);
+  const write = withStatement(named, statement);
+  // A dismissal cannot roll a batch back. A step does not need that, because the next step raises the fence.
+  const canBatch = !level && (lease.isStep || !lease.dismissal) && !mayNest(lease) && PLAIN.test(sql);
   const executed = canBatch ? await inBatch(lease, db, write, statement) : undefined;
   if (executed) return executed;
-  const wait = new FenceWait(lease, db);
-  return inNewTransaction(lease, db, wait, async (driver) => {
-    if (level) await driver.query(`SET TRANSACTION ISOLATION LEVEL ${level}`);
-    const [admission] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
+  const first = { level, call: (guard: Guard) => guard.admit(write) };
+  return inNewTransaction(lease, db, first, async (driver, admission) => {
     if (admission.replayed) return { ...admission, rowCount: 0, rows: [] };
     const result = await unlessAborted(lease.dismissal, () => driver.execute(statement));
     if (lease.abandonment) throw lease.abandonment;
@@ -84,7 +84,15 @@ async function inBatch(
     const chain = await lease.currentChain?.();
     if (chain && new Courier(db, lease.guardSchema).isDue(chain, { commits: true })) return undefined;
     const admission = admissionAtOnce(lease, db, write);
-    const end = admission && (await batch({ admission, statement, begin }));
+    if (!admission || isTaken(lease, write, db)) return undefined;
+    // Take the intent first, because a concurrent transaction may see this commit before its answer arrives here.
+    const freeIntent = take(lease, write, db);
+    let end: BatchEnd | undefined;
+    try {
+      end = await batch({ admission, statement, begin });
+    } finally {
+      if (!end || 'error' in end) freeIntent();
+    }
     if (end && 'error' in end) redact(end.error, String(admission.values.at(-1)));
     return end;
   });
@@ -94,7 +102,7 @@ async function inBatch(
   const end = await ended;
   if (!end || needsTransaction(lease, end)) return undefined;
   const mayBeStored = !('error' in end) || !isRolledBack(end.error);
-  if (mayBeStored && write.intent !== undefined) lease.recordWrite?.(write.intent, false);
+  if (mayBeStored && write.intent !== undefined) lease.recordWrite(write.intent, false);
   if ('error' in end) throw await explainDisconnect(lease, end.error, true);
   return { replayed: false, revision: Number(end.admitted), outcome: undefined, ...end.result };
 }

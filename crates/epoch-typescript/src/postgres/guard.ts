@@ -2,13 +2,16 @@
 
 import { Buffer } from 'node:buffer';
 import process from 'node:process';
-import { EpochError, GrantLost, NotReady, Refused, Unavailable, UsageError } from '../errors.js';
+import { EpochError, GrantLost, IntentReused, NotReady, Refused, Unavailable, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
+import { hasBarrier, namesakeEpoch, withoutBarrier } from './barriers.js';
 import { Courier } from './courier.js';
 import type { Batch, Query } from './drivers/driver.js';
 import { redact, translated } from './failures.js';
+import { isTaken, reused, take } from './intents.js';
+import { DATABASE, learnPlace } from './places.js';
 import type { Admission } from './types.js';
-import type { Write } from './write.js';
+import { dropDerivedPayload, type Write } from './write.js';
 
 /** The guard's schema version that these calls need. Functions of later versions are used only if installed. */
 const VERSION = 6;
@@ -26,16 +29,9 @@ const REMEDIES_MAX = 5;
  */
 const CERTIFICATE = "pg_catalog.current_setting('epochd.certificate')";
 const SET_CERTIFICATE = "pg_catalog.set_config('epochd.certificate', $1::text, true) = ''";
-/** Identifies a database by its name and its server's start time. No two servers start in the same microsecond. */
-const DATABASE =
-  "pg_catalog.current_database() || ' ' || (EXTRACT(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1e6)::bigint";
 const IDENTITY = `${DATABASE}, pg_catalog.txid_current()::text`;
-
-const IDLE_LIMIT = "'idle_in_transaction_session_timeout'";
-/** The largest value of that setting. */
-const IDLE_MS_MAX = 2 ** 31 - 1;
-/** A running step rolls back by itself at its deadline. PostgreSQL waits this much longer. */
-const IDLE_MARGIN_MS = 1000;
+/** An epoch is a time in milliseconds, multiplied by 1024. */
+const EPOCHS_PER_SECOND = 1_024_000;
 
 type Values = (string | null)[];
 
@@ -60,12 +56,13 @@ const schemasAtOnce = new WeakMap<object, Set<string>>();
 const presented = new WeakSet<Lease>();
 
 /**
- * Returns the query that admits the write of a batch, or undefined if the guard is not known to have the function.
- * The query never waits long. It gives the revision as text, and fails on a replay or if it needs anything more.
+ * Returns the query that admits the write of a batch, or undefined if the function or a barrier is not known to be
+ * there. The query never waits long. It gives the revision as text, and fails on a replay or if it needs anything more.
  */
 export function admissionAtOnce(lease: Lease, route: object, write: Write): Batch['admission'] | undefined {
   const schema = `"${lease.guardSchema}"`;
   if (!schemasAtOnce.get(route)?.has(schema)) return undefined;
+  if (write.needsBarrier && !hasBarrier(lease, route)) return undefined;
   const { rest, values } = admitCall(write);
   const sql = `SELECT coalesce(
     (SELECT revision::text FROM ${schema}.admit_at_once($5::text, $1::text${rest})
@@ -113,6 +110,10 @@ export class EndedEarly extends UsageError {
 export class Guard {
   /** The transaction that the call ran in. It is set once `admit` or `advance` has returned. */
   identity!: TransactionIdentity;
+  /** Set if the call has failed for a cause that is mended, so that it may pass in a new transaction. */
+  isMended = false;
+  /** Frees the admitted intent for a repeat. Call it unless the transaction is known to be committed. */
+  freeIntent = (): void => undefined;
   readonly #lease: Lease;
   readonly #query: Query;
   readonly #circumstances: Circumstances;
@@ -120,6 +121,7 @@ export class Guard {
   readonly #schemasAtOnce: Set<string>;
   readonly #courier: Courier;
   #certificate: string;
+  #epoch: number;
   /** The trust bundles, if this call has imported them. */
   #chain: string | undefined;
   /** The trust bundles that the courier has imported in the open transaction. */
@@ -139,23 +141,23 @@ export class Guard {
     schemasAtOnce.set(circumstances.route, this.#schemasAtOnce);
     this.#courier = new Courier(circumstances.route, lease.guardSchema);
     this.#certificate = lease.certificate();
+    this.#epoch = lease.epoch;
   }
 
   async admit(write: Write): Promise<Admission> {
     const row = await this.#decide(write, admitCall(write));
-    // Ask while the fence is locked. A higher attempt that begins later is then admitted only after this
-    // transaction has ended.
-    await this.#lease.confirmStep?.().catch((error: unknown) => {
-      if (error instanceof GrantLost) this.#lease.lose(error);
-      throw error;
-    });
     const [replayed, revision, outcome] = row as [boolean, number, string | null];
-    if (write.intent !== undefined) this.#lease.recordWrite?.(write.intent, replayed);
+    const { route } = this.#circumstances;
+    if (replayed && isTaken(this.#lease, write, route)) throw reused(write);
+    const free = take(this.#lease, write, route);
+    if (!replayed) this.freeIntent = free;
+    if (write.intent !== undefined) this.#lease.recordWrite(write.intent, replayed);
     return { replayed, revision, outcome: outcome === null ? undefined : Buffer.from(outcome, 'hex') };
   }
 
   async advance(scope: string): Promise<boolean> {
-    return (await this.#decide({ scope }, { name: 'advance', columns: 'raised', rest: '', values: [] }))?.[0] === true;
+    const call: Call = { name: 'advance', columns: 'raised', rest: '', values: [] };
+    return (await this.#decide({ scope, needsBarrier: false }, call))?.[0] === true;
   }
 
   async finish(intent: string, outcome: Uint8Array): Promise<void> {
@@ -195,40 +197,57 @@ export class Guard {
   async #decide(write: Write, call: Call): Promise<unknown[] | undefined> {
     let row;
     try {
-      await this.#limitIdleTime();
-      row = await this.#present(write.scope, call);
+      row = await this.#present(write, call);
     } catch (error) {
-      // Forget that this guard has `admit_at_once`: after a restore, the database may have an older version of the
-      // guard.
-      if (error instanceof NotReady) this.#schemasAtOnce.delete(this.#schema);
-      if (this.#refusal) Object.assign(this.#refusal, { intent: write.intent, payload: write.payload });
-      if (error instanceof GrantLost) this.#lease.lose(error);
-      else if (error instanceof EpochError && !(error instanceof EndedEarly)) throw this.#lease.loss() ?? error;
-      throw error;
+      throw error instanceof EpochError && !(error instanceof EndedEarly) ? await this.#failed(write, error) : error;
     }
     const loss = this.#lease.loss();
     if (loss) throw loss;
     return row;
   }
 
-  /**
-   * Makes PostgreSQL end the transaction if its step is paused beyond its deadline. The guard ends a stalled
-   * transaction only for a higher epoch, so the step's retry would wait for the fence's lock forever.
-   */
-  async #limitIdleTime(): Promise<void> {
-    const leftMs = this.#lease.stepTimeLeftMs?.();
-    if (leftMs === undefined) return;
-    const limitMs = Math.min(Math.ceil(leftMs) + IDLE_MARGIN_MS, IDLE_MS_MAX);
-    const currentMs = `EXTRACT(epoch FROM pg_catalog.current_setting(${IDLE_LIMIT})::interval) * 1000`;
-    const condition = `${currentMs} NOT BETWEEN 1 AND ${limitMs} AND ${this.#isSameTransaction()}`;
-    await this.#select(`pg_catalog.set_config(${IDLE_LIMIT}, '${limitMs}', true)`, `WHERE ${condition}`, []);
+  /** Mends the cause of `error` if it can, or else tells the lease of a loss. Returns the error to throw. */
+  async #failed(write: Write, error: EpochError): Promise<EpochError> {
+    // Forget that this guard has `admit_at_once`: after a restore, the database may have an older version of the guard.
+    if (error instanceof NotReady) this.#schemasAtOnce.delete(this.#schema);
+    if (this.#refusal) Object.assign(this.#refusal, { intent: write.intent, payload: write.payload });
+    if (error.reason === 'EPOCH_SUPERSEDED' && (await this.#follow())) return this.#mended(error);
+    if (error instanceof GrantLost) {
+      this.#lease.lose(error);
+      return error;
+    }
+    if (!(error instanceof IntentReused) || write.payload !== undefined) return this.#lease.loss() ?? error;
+    if (write.isDerived) {
+      dropDerivedPayload(write);
+      return this.#mended(error);
+    }
+    this.#refusal = reused(write, error.detail);
+    return this.#lease.loss() ?? this.#refusal;
   }
 
-  async #present(scope: string, call: Call): Promise<unknown[] | undefined> {
+  /** Drops the refusal. Only `grant.admit` shows the returned error, as it cannot repeat the caller's transaction. */
+  #mended(cause: EpochError): Unavailable {
+    this.isMended = true;
+    this.#refusal = undefined;
+    const message = 'a step beside this one has raised the fence just now; roll back, and try the transaction again';
+    return new Unavailable(message, { scope: this.#lease.scope }, { cause });
+  }
+
+  /** Takes the next epoch's certificate, if this is a step that is still wanted. */
+  async #follow(): Promise<boolean> {
+    if (!(await this.#lease.follow(this.#epoch))) return false;
+    this.#certificate = this.#lease.certificate();
+    this.#epoch = this.#lease.epoch;
+    return true;
+  }
+
+  async #present({ scope, needsBarrier }: Write, call: Call): Promise<unknown[] | undefined> {
     const isFirst = !presented.has(this.#lease);
     presented.add(this.#lease);
-    const isKnown = isFirst && this.#schemasAtOnce.has(this.#schema);
+    const mayLackBarrier = needsBarrier && !hasBarrier(this.#lease, this.#circumstances.route);
+    const isKnown = isFirst && !mayLackBarrier && this.#schemasAtOnce.has(this.#schema);
     let installed = isKnown ? undefined : await this.#setCertificate();
+    if (mayLackBarrier) await this.#requireBarrier();
     if (await this.#deliverBundles()) installed = await this.#setCertificate();
     if (isFirst && this.#schemasAtOnce.has(this.#schema)) {
       const row = await this.#callAtOnce(scope, call, installed !== undefined);
@@ -237,6 +256,25 @@ export class Guard {
     installed ??= await this.#setCertificate();
     const text = `${call.name}(${CERTIFICATE}, $1::text${call.rest})`;
     return this.#whenReady(scope, installed, (ready) => this.#call(call.columns, text, [scope, ...call.values], ready));
+  }
+
+  /**
+   * Throws unless this database, which `#setCertificate` has just identified, has had a barrier. If the barrier's
+   * database only has the same name, this one counts if it has that fence, or was started since then.
+   */
+  async #requireBarrier(): Promise<void> {
+    const { route } = this.#circumstances;
+    if (hasBarrier(this.#lease, route)) return;
+    const epoch = namesakeEpoch(this.#lease, route);
+    if (epoch === undefined) throw withoutBarrier(this.#lease);
+    const isNew = `pg_catalog.pg_postmaster_start_time() > pg_catalog.to_timestamp(${epoch / EPOCHS_PER_SECOND})`;
+    const row = await this.#select(`${isNew} OR ${this.#hasFence(epoch)}`, '', [this.#lease.scope]);
+    if (row?.[0] !== true) throw withoutBarrier(this.#lease);
+  }
+
+  /** Returns the condition that the fence of the scope `$1` is at least at `epoch`. */
+  #hasFence(epoch: number): string {
+    return `EXISTS (SELECT FROM ${this.#schema}.fences WHERE scope = $1::text AND epoch >= ${epoch})`;
   }
 
   /**
@@ -261,7 +299,6 @@ export class Guard {
   async #commitImport(): Promise<boolean> {
     if (!this.#circumstances.isEmpty) return false;
     await this.#query('COMMIT AND CHAIN');
-    await this.#limitIdleTime();
     return true;
   }
 
@@ -282,7 +319,7 @@ export class Guard {
    * Runs `call`, and first applies any remedy that the guard needs, such as importing trust bundles (see
    * `#remedy`). A refusal would abort the caller's transaction before a remedy could be applied. So as long as a
    * remedy can still be tried, the statement has a condition: it calls the guard only if the guard knows the
-   * certificate's key and has no challenge for the certificate.
+   * certificate's key, has no challenge for the certificate, and is not ahead of a step that could follow.
    */
   async #whenReady<T>(scope: string, installed: Installed, call: (condition: string) => Promise<T>): Promise<T> {
     const { hasChallenges, hasIsVerified } = installed;
@@ -290,11 +327,16 @@ export class Guard {
     const isVerified = hasIsVerified ? `${this.#schema}.is_verified(${CERTIFICATE}, $1::text)` : 'false';
     const challenge = hasChallenges ? `${this.#schema}.challenge(${CERTIFICATE}, $1::text)` : 'NULL';
     const needsBundles = `${this.#schema}.needs_bundles(${CERTIFICATE})`;
+    // The package repeats its own transactions after a refusal, so only the caller's need to look at the fence.
+    const mayFollow = this.#lease.isStep && !this.#circumstances.isEmpty;
     for (let remedies = 0; remedies < REMEDIES_MAX; remedies++) {
-      const row = await call(`(${isVerified} OR NOT ${needsBundles} AND ${challenge} IS NULL)`);
+      const isAhead = mayFollow ? this.#hasFence(this.#epoch + 1) : 'false';
+      const row = await call(`(${isVerified} OR NOT ${needsBundles} AND ${challenge} IS NULL) AND NOT ${isAhead}`);
       if (row) return row;
-      const needs = await this.#select(`${needsBundles}, ${challenge}`, '', hasChallenges ? [scope] : []);
-      if (!(await this.#remedy(...(needs as [boolean, string | null])))) break;
+      const values = hasChallenges || mayFollow ? [scope] : [];
+      const needs = await this.#select(`${isAhead}, ${needsBundles}, ${challenge}`, '', values);
+      const [isBehind, ...others] = needs as [boolean, boolean, string | null];
+      if (!(await (isBehind ? this.#follow() : this.#remedy(...others)))) break;
       await this.#setCertificate();
     }
     const row = await call('true');
@@ -353,7 +395,7 @@ export class Guard {
   /** Takes the identity from a row that begins with the columns of `IDENTITY`. */
   #identify([database, transactionId]: unknown[]): void {
     this.identity = { database: String(database), transactionId: String(transactionId) };
-    this.#courier.learn(this.identity.database);
+    learnPlace(this.#circumstances.route, this.identity.database);
   }
 
   #isSameTransaction(): string {

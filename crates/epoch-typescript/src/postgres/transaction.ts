@@ -3,6 +3,7 @@
 import { EpochError, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { kindOf } from '../values.js';
+import { addBarrier } from './barriers.js';
 import { type Driver, findConnection, type Query, unsupported } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { Loan } from './drivers/loan.js';
@@ -28,10 +29,8 @@ export async function transaction<D extends Database, T>(
   if (admitExample) throw cannotLend(admitExample);
   const loan = new Loan(lease.dismissal);
   let watch: Watch | undefined;
-  const wait = new FenceWait(lease, db);
-  const committed = inNewTransaction(lease, db, wait, async (driver) => {
-    if (level) await driver.query(`SET TRANSACTION ISOLATION LEVEL ${level}`);
-    const [admission, identity] = await callFirst(lease, db, driver.query, wait, (guard) => guard.admit(write));
+  const first = { level, call: (guard: Guard) => guard.admit(write) };
+  const committed = inNewTransaction(lease, db, first, async (driver, admission, identity) => {
     const block = (handle: object) => work(handle as TransactionOf<D>, admission);
     if (driver.isPool) throw unsupported('the pool');
     watch = Watch.of(driver.connection() ?? (await findConnection(driver)));
@@ -49,26 +48,46 @@ export async function transaction<D extends Database, T>(
   });
 }
 
-/** Raises the barrier. Resolves after the commit, to whether the fence rose. */
-export function advance(lease: Lease, db: Database, scope = lease.scope): Promise<boolean> {
-  const wait = new FenceWait(lease, db, { isBarrier: true });
-  return inNewTransaction(lease, db, wait, async ({ query }) => {
-    // At a higher isolation level, the barrier would fail if it had waited for a predecessor's commit.
-    await query('SET TRANSACTION ISOLATION LEVEL read committed');
-    const [hasRisen] = await callFirst(lease, db, query, wait, (guard) => guard.advance(scope));
-    return hasRisen;
-  });
+/** Raises the barrier, after which the grant may write to the database. Resolves to whether the fence rose. */
+export async function advance(lease: Lease, db: Database): Promise<boolean> {
+  const { epoch } = lease;
+  const hasRisen = await raiseFence(lease, db, lease.scope);
+  addBarrier(lease, db, epoch);
+  return hasRisen;
 }
 
-export async function inNewTransaction<T>(
+/**
+ * Raises the fence for a read of the package's own. That does not count as a barrier, because the caller does not know
+ * of it, and may have read before.
+ */
+export function raiseFence(lease: Lease, db: Database, scope: string): Promise<boolean> {
+  // At a higher isolation level, the barrier would fail if it had waited for a predecessor's commit.
+  const first = { level: 'read committed', isBarrier: true, call: (guard: Guard) => guard.advance(scope) };
+  return inNewTransaction(lease, db, first, (_, hasRisen) => Promise.resolve(hasRisen));
+}
+
+/** The call to the guard with which a transaction begins. */
+interface FirstCall<A> {
+  level: string | undefined;
+  isBarrier?: boolean;
+  call(guard: Guard): Promise<A>;
+}
+
+/** Begins a transaction, calls the guard, runs `work` with its answer, and commits. `work` runs at most once. */
+export async function inNewTransaction<A, T>(
   lease: Lease,
   db: Database,
-  wait: FenceWait,
-  work: (driver: Driver) => Promise<T>,
+  first: FirstCall<A>,
+  work: (driver: Driver, answer: A, identity: TransactionIdentity) => Promise<T>,
 ): Promise<T> {
-  const stage = { isCommitting: false };
+  const wait = new FenceWait(lease, db, first);
+  const stage: { guard?: Guard; isCommitting: boolean } = { isCommitting: false };
   const committed = driverFor(db).transaction(async (tx) => {
-    const result = await work(driverFor(tx));
+    const driver = driverFor(tx);
+    if (first.level) await driver.query(`SET TRANSACTION ISOLATION LEVEL ${first.level}`);
+    const guard = new Guard(lease, driver.query, { route: db, isEmpty: true, beforeLock: (own) => wait.arrive(own) });
+    stage.guard = guard;
+    const result = await work(driver, await callFirst(guard, first, wait), guard.identity);
     stage.isCommitting = true;
     return result;
   });
@@ -78,6 +97,9 @@ export async function inNewTransaction<T>(
   try {
     return await ended;
   } catch (error) {
+    // Repeat in a new transaction, because postgres.js fails a transaction after any error, even in a savepoint.
+    if (stage.guard?.isMended) return inNewTransaction(lease, db, first, work);
+    stage.guard?.freeIntent();
     throw await explainDisconnect(lease, error, stage.isCommitting);
   }
 }
@@ -97,18 +119,11 @@ export async function explainDisconnect(lease: Lease, error: unknown, isCommitti
   return new GrantLost(message, { ...loss.detail, message, in_doubt: 1 }, { cause: error });
 }
 
-export async function callFirst<T>(
-  lease: Lease,
-  db: Database,
-  query: Query,
-  wait: FenceWait,
-  call: (guard: Guard) => Promise<T>,
-): Promise<[T, TransactionIdentity]> {
-  const guard = new Guard(lease, query, { route: db, isEmpty: true, beforeLock: (identity) => wait.arrive(identity) });
+async function callFirst<A>(guard: Guard, first: FirstCall<A>, wait: FenceWait): Promise<A> {
   try {
-    const result = await call(guard);
+    const answer = await first.call(guard);
     wait.pass();
-    return [result, guard.identity];
+    return answer;
   } catch (error) {
     // Ignore errors of `undo`, so that a failed connection does not hide the refusal.
     if (error instanceof EpochError) await guard.undo().catch(() => undefined);

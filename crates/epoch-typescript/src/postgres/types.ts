@@ -23,6 +23,7 @@ export interface WriteOptions {
   intent?: string | undefined;
   /**
    * The content that the action writes. Only its hash is sent, to detect an intent that is reused for other content.
+   * In `execute`, the default is the statement and its parameters, except under a task's intent.
    */
   payload?: string | Uint8Array | undefined;
   /** The revision that the change is based on. If the scope has another revision, the guard refuses the write. */

@@ -16,6 +16,8 @@ export class Watch implements Observer {
   readonly ended: Promise<void>;
   /** Whether a call to the guard has succeeded. That proves that the watch began before the transaction ended. */
   isConfirmed = false;
+  /** Whether the statement that ends the transaction has failed. A COMMIT may have taken effect all the same. */
+  hasFailedToEnd = false;
   readonly #identity: object;
   readonly #stopObserving: () => void;
   #resolveEnded!: () => void;
@@ -100,6 +102,7 @@ export class Watch implements Observer {
     try {
       return await send();
     } catch (error) {
+      this.hasFailedToEnd = true;
       throw this.#failure?.error ?? error;
     } finally {
       this.end();

@@ -3,11 +3,11 @@
 import { Buffer } from 'node:buffer';
 import { ApplicationFailure, type Context } from '@temporalio/activity';
 import type { Client } from '../client.js';
-import { isGone } from '../detached.js';
 import { GIVEN_UP, GrantLost, UsageError } from '../errors.js';
 import { Grant } from '../grant.js';
 import { markStepGrant } from '../overlap.js';
 import { onAbort } from '../signals.js';
+import { isGone } from '../step.js';
 import { GRANTS_HEADER, OLD_RUN, RUN_RESET, type StepGrant } from '../workflow/wire.js';
 import { isShutdown } from './deadline.js';
 import type { ActivityFence } from './fence.js';

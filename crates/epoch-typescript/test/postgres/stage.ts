@@ -8,7 +8,7 @@ import { type Db, open } from './drivers.js';
 import { Server, sql } from './server.js';
 
 export const [nodes, server] = await Promise.all([Nodes.start(3), Server.start()]);
-export const client = connect({ endpoints: nodes.endpoints, ttl: '2m' });
+export const client = connect({ endpoints: nodes.endpoints, ttl: '2m', barriers: [] });
 export const pin = (await nodes.epochctl('key', 'pin', `--root=${nodes.folder}/root-key.json`)).trim();
 export const env = { ...process.env, ...nodes.env, DATABASE_URL: server.url(), OWNER_URL: server.url('admin') };
 export const admin = (text: string, ...values: unknown[]) => sql(server.url('admin'), text, ...values);
