@@ -132,6 +132,11 @@ class Grant(GrantRecords):
         a second write to a database with the same id raises `IntentReused`. If attempts can write
         different content, pass no `payload` with this intent, or the retry gets `IntentReused` too.
         """
+        if self._lease.has_unstable_task:
+            raise UsageError(
+                "a local activity runs again as a new step after its worker's crash, so it has no "
+                "task intent; use an ordinary activity, or name the intent after a business key"
+            )
         return self._lease.task_intent(step)
 
     @overload

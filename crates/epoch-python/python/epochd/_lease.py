@@ -79,6 +79,8 @@ class Lease:
         self.arguments = arguments
         #: Whether the application reads only inside guarded transactions, and so needs no barrier.
         self.waives_barriers = waives_barriers
+        #: Whether the block's retry may get another task, as a local activity's can on Temporal.
+        self.has_unstable_task = False
         self._number = next(block_numbers)
         #: If this block resumed a grant that was kept for open transactions, this holds the
         #: transactions that earlier blocks had admitted.

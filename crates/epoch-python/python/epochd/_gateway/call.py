@@ -21,7 +21,7 @@ class Call(Tries):
 
     def fields(self, method: str, url: str) -> Fields:
         fields = super().fields(method, url)
-        if self.lease.is_step:
+        if self.lease.is_step and not self.lease.has_unstable_task:
             fields["step"] = self.lease.task_intent("")
         elif self.lease.task is not None:
             fields["task"] = True

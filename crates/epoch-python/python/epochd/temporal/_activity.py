@@ -24,7 +24,7 @@ from ._attempts import attempt_of
 from ._limit import ActivityLimit
 from ._server import is_awaited
 from ._steps import BarriersOf, is_in_process_pool, run_step, wrapped
-from ._wire import OWN_ACTIVITIES
+from ._wire import OWN_ACTIVITIES, grants_in
 
 
 class ActivityInbound(worker.ActivityInboundInterceptor):
@@ -54,7 +54,7 @@ class ActivityInbound(worker.ActivityInboundInterceptor):
                         return await self._run_in_pool(attempt, limit, input)
                     return await self._run_here(attempt, limit, input)
         finally:
-            await self._check_report(attempt, limit)
+            await self._check_report(attempt, limit, is_step=bool(grants_in(input.headers)))
 
     async def _run_here(
         self, attempt: Attempt, limit: ActivityLimit, input: worker.ExecuteActivityInput
@@ -77,18 +77,21 @@ class ActivityInbound(worker.ActivityInboundInterceptor):
             raise error
         return result
 
-    async def _check_report(self, attempt: Attempt, limit: ActivityLimit) -> None:
+    async def _check_report(self, attempt: Attempt, limit: ActivityLimit, *, is_step: bool) -> None:
         """Returns if Temporal may get the activity's outcome. Otherwise raises in its place."""
-        if not (suspicion := _suspicion(attempt)):
+        info, suspicion, error = activity.info(), _suspicion(attempt), sys.exc_info()[1]
+        # A step's attempt has no task in the cluster, so it may not have heard of its retry.
+        may_be_stale = is_step and (error is not None or limit.may_have_timed_out(info))
+        if not suspicion and not may_be_stale:
             return
-        info = activity.info()
         is_waiting = await is_awaited(self._temporal, info)
         # If Temporal does not answer and the attempt is young, withholding its outcome could delay
         # the workflow for hours.
-        if is_waiting is False or (is_waiting is None and limit.may_have_timed_out(info)):
-            log.warning(
-                "%s reports nothing to Temporal: %s", attempt, suspicion, exc_info=sys.exc_info()[1]
-            )
+        if is_waiting is None and suspicion:
+            is_waiting = not limit.may_have_timed_out(info)
+        if is_waiting is False:
+            cause = suspicion or "Temporal no longer waits for it"
+            log.warning("%s reports nothing to Temporal: %s", attempt, cause, exc_info=error)
             activity.raise_complete_async()
         if attempt.replaced_by is not None:
             raise ApplicationError(

@@ -32,6 +32,8 @@ class _Step(NamedTuple):
 
     grant: StepGrant
     barriers: list[object] | None
+    #: In a process pool's child, the databases in which its parent has raised the barriers.
+    fenced_databases: frozenset[str] = frozenset()
 
     def resumed(self, client: Client | None, barriers: list[object] | None) -> Hold:
         named = attempt_of(activity.info())
@@ -121,16 +123,21 @@ def _grants_of(input: worker.ExecuteActivityInput) -> list[StepGrant]:
 def _limit_if_local(grant: Grant) -> None:
     """A local activity has no attempt to end its grant. The SDK also cancels it at its time-out."""
     if activity.info().is_local:
+        # If its workflow task is lost, the next one gives it the position of a later time.
+        grant._lease.has_unstable_task = True
         calls().post(functools.partial(grant._lease.end_when, cancellation_check()))
 
 
 async def _fenced_for_child(step: _Step, client: Client | None) -> _Step:
-    """Raises the plugin's barriers here, because connections do not pass to another process."""
+    """Raises the plugin's barriers here, because connections do not pass to another process.
+
+    The child resumes the step once more. Its epoch is higher still, so the barriers hold for it.
+    """
     if not step.barriers:
         return step
     with _final_if_hopeless():
-        async with step.resumed(client, step.barriers):
-            return _Step(step.grant, [])
+        async with step.resumed(client, step.barriers) as grant:
+            return _Step(step.grant, None, frozenset(grant._lease.fenced_databases))
 
 
 def _run_blocking(
@@ -145,6 +152,7 @@ def _run_blocking(
             with _final_if_hopeless():
                 waiver = None if step.barriers else step.barriers
                 grant = grants.enter_context(step.resumed(client, waiver))
+                grant._lease.fenced_databases.update(step.fenced_databases)
                 _limit_if_local(grant)
                 if loop and step.barriers:
                     # The plugin's barriers may be async, or bound to the worker's thread.

@@ -12,6 +12,8 @@ from typing import TypedDict
 
 from temporalio.api.common.v1 import Payload
 
+from .._errors import upgrade_step
+
 ACQUIRE = "epochd.acquire"
 RELEASE = "epochd.release"
 #: An empty step. It moves the pending steps to an epoch without those that were given up.
@@ -31,7 +33,7 @@ WAIT_SECONDS_MAX = 24 * 3600
 OLD_RUN = (
     "a worker with epochd 0.2 has served this run, and its steps have no positions; finish or "
     "terminate such runs, stop the old workers, and start a new run "
-    '(upgrade step "Number the steps of a run" in the changelog of 0.3.0)'
+    f"{upgrade_step('Number the steps of a run')}"
 )
 
 _HEADER = "epochd-grants"
