@@ -52,6 +52,11 @@ export class Grant {
     grant.#hold.dismiss(loss);
   }
 
+  /** @internal See `Lease.hasUnstableTask`. */
+  static markTaskUnstable(grant: Grant): void {
+    grant.#hold.hasUnstableTask = true;
+  }
+
   /** @internal Runs `work` as the hold's block. */
   static async within<T>(hold: Hold, work: (grant: Grant) => T | PromiseLike<T>): Promise<T> {
     const grant = new Grant(hold);
@@ -129,10 +134,10 @@ export class Grant {
    * of an id in one attempt throws `IntentReused`.
    */
   taskIntent(name = ''): string {
-    if (this.task !== undefined) return taskIntent(this.task, name);
+    if (this.task !== undefined && !this.#hold.hasUnstableTask) return taskIntent(this.task, name);
     throw new UsageError(
       'this grant has no task; give it task and attempt, or await it within withAttempt(), fenceJobs() or ' +
-        'fenceActivities (a local activity has a task only in withWorkflowGrant())',
+        'fenceActivities. A local activity has none, so name its intent after a business key',
     );
   }
 

@@ -33,6 +33,7 @@ export class Hold implements Lease {
   readonly signal: AbortSignal;
   readonly gatewayCalls = new BlockCalls();
   isUnaware = false;
+  hasUnstableTask = false;
   isDetached = false;
   readonly dismissal: AbortSignal | undefined;
   /**

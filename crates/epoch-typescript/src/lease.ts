@@ -18,6 +18,8 @@ export interface Lease {
   readonly task: string | undefined;
   /** Whether a step has resumed the grant. */
   readonly isStep: boolean;
+  /** Whether the block's retry may get another task, as a local activity's can on Temporal. */
+  readonly hasUnstableTask: boolean;
   /** False if the user has waived the rule that a write needs a barrier in its database. */
   readonly needsBarriers: boolean;
   /** The schema of the PostgreSQL guard: lower-case letters, digits and `_`, without quotes. */

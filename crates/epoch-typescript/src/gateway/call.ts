@@ -19,8 +19,9 @@ export class Call extends Tries {
 
   override fields(method: string, url: string): Fields {
     const fields = super.fields(method, url);
-    const { task, isStep, gatewayCalls } = this.lease;
-    if (task !== undefined) return { ...fields, ...(isStep ? { step: taskIntent(task, '') } : { task: true }) };
+    const { task, isStep, hasUnstableTask, gatewayCalls } = this.lease;
+    if (task !== undefined && isStep && !hasUnstableTask) return { ...fields, step: taskIntent(task, '') };
+    if (task !== undefined) return { ...fields, task: true };
     const { unanswered, delegated } = gatewayCalls;
     const isUnanswered = unanswered.has(this.digest) || [...delegated.values()].includes(this.digest);
     return isUnanswered ? { ...fields, unanswered: true } : fields;

@@ -4,17 +4,22 @@
 // that Temporal no longer waits for must therefore report nothing. Throwing `CompleteAsyncError` makes the worker
 // skip the report.
 
+import { Buffer } from 'node:buffer';
 import { CompleteAsyncError, type Context } from '@temporalio/activity';
 import { runAttempt, runWithoutAttempt } from '../attempts/ambient.js';
 import { Delivery } from '../attempts/delivery.js';
 import { GrantLost, UsageError } from '../errors.js';
 import { hasProperty } from '../values.js';
-import { isOwnActivity } from '../workflow/wire.js';
+import { GRANTS_HEADER, isOwnActivity, type StepGrant } from '../workflow/wire.js';
 import { ActivityDeadline } from './deadline.js';
 import { Execution } from './execution.js';
 
 export interface ActivityFence {
   inbound: { execute<Input>(input: Input, next: (input: Input) => Promise<unknown>): Promise<unknown> };
+}
+
+interface WithHeaders {
+  headers?: Record<string, { data?: Uint8Array | null } | undefined>;
 }
 
 /** The activities that have the interceptor already. A worker may list it beside `epochdPlugin`, which adds it too. */
@@ -43,10 +48,16 @@ export function fenceActivities(context: Context): ActivityFence {
   if (!hasProperty(context, 'info')) {
     throw new UsageError('the worker calls fenceActivities; write interceptors: { activity: [fenceActivities] }');
   }
-  return { inbound: { execute: (input, next) => execute(context, () => next(input)) } };
+  return { inbound: { execute: (input, next) => execute(context, input, () => next(input)) } };
 }
 
-async function execute(context: Context, activity: () => Promise<unknown>): Promise<unknown> {
+/** Returns the grants of the blocks that enclose an activity. A worker of version 0.2 leaves fields out. */
+export function grantsIn(input: unknown): Partial<StepGrant>[] {
+  const header = (input as WithHeaders).headers?.[GRANTS_HEADER]?.data;
+  return header ? (JSON.parse(Buffer.from(header).toString()) as Partial<StepGrant>[]) : [];
+}
+
+async function execute(context: Context, input: unknown, activity: () => Promise<unknown>): Promise<unknown> {
   if (fenced.has(context)) return activity();
   fenced.add(context);
   const { info } = context;
@@ -67,6 +78,12 @@ async function execute(context: Context, activity: () => Promise<unknown>): Prom
   const isInBackground = outcome.status === 'rejected' && goesOn(outcome.reason);
   if (!isInBackground || !delivery.isUsed) deadline.stop();
   if (isInBackground) throw outcome.reason;
+  // A step's attempt has no task in the cluster, so it may not have heard of its retry.
+  const mayBeStale = grantsIn(input).length > 0 && (outcome.status === 'rejected' || execution.mayHaveTimedOut());
+  if (mayBeStale && (await execution.isAwaited()) === false) {
+    delivery.state = 'failed';
+    withhold(context, 'Temporal no longer waits for this attempt');
+  }
   return report(execution, delivery, deadline, outcome);
 }
 

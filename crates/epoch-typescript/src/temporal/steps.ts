@@ -1,6 +1,5 @@
 // Resumes the grants of a workflow's blocks around each activity that the blocks schedule.
 
-import { Buffer } from 'node:buffer';
 import { ApplicationFailure, type Context } from '@temporalio/activity';
 import type { Client } from '../client.js';
 import { GIVEN_UP, GrantLost, UsageError } from '../errors.js';
@@ -8,13 +7,9 @@ import { Grant } from '../grant.js';
 import { markStepGrant } from '../overlap.js';
 import { onAbort } from '../signals.js';
 import { isGone } from '../step.js';
-import { GRANTS_HEADER, OLD_RUN, RUN_RESET, type StepGrant } from '../workflow/wire.js';
+import { OLD_RUN, RUN_RESET, type StepGrant } from '../workflow/wire.js';
 import { isShutdown } from './deadline.js';
-import type { ActivityFence } from './fence.js';
-
-interface StepInput {
-  headers?: Record<string, { data?: Uint8Array | null } | undefined>;
-}
+import { type ActivityFence, grantsIn } from './fence.js';
 
 /** Returns the plugin's barriers for a scope, or undefined if the plugin names none. */
 export type BarriersOf = (scope: string) => Promise<readonly object[] | undefined>;
@@ -29,8 +24,7 @@ export function resumeSteps(resumer: Resumer): ActivityFence {
   return {
     inbound: {
       async execute(input, next) {
-        const header = (input as StepInput).headers?.[GRANTS_HEADER]?.data;
-        const grants = header ? (JSON.parse(Buffer.from(header).toString()) as Partial<StepGrant>[]) : [];
+        const grants = grantsIn(input);
         if (!grants.every(isComplete)) throw ApplicationFailure.nonRetryable(OLD_RUN, 'UsageError');
         const runId = resumer.context.info.workflowExecution?.runId;
         // A position from before a reset would not end the old run's later steps.
@@ -62,7 +56,11 @@ async function runUnder(
     return await client.withResumed(outermost.run_handle, options, (grant) => {
       progress.isResumed = true;
       markStepGrant(grant);
-      if (context.info.isLocal) dismissIfCancelled(context, grant);
+      if (context.info.isLocal) {
+        // If its workflow task is lost, the next one gives the activity the position of a later time.
+        Grant.markTaskUnstable(grant);
+        dismissIfCancelled(context, grant);
+      }
       return runUnder(resumer, inner, activity);
     });
   } catch (error) {

@@ -1,6 +1,8 @@
 // What a workflow and its activities exchange. The Python package has the same forms, so that a workflow in one
 // language can run its steps in the other. Histories store these forms, so they must not change.
 
+import { upgradeStep } from '../errors.js';
+
 export const ACQUIRE = 'epochd.acquire';
 export const RELEASE = 'epochd.release';
 /** An empty step. It moves the pending steps to an epoch without those that were given up. */
@@ -11,7 +13,7 @@ export const GRANTS_HEADER = 'epochd-grants';
 export const RUN_RESET = 'EpochdRunReset';
 export const OLD_RUN =
   'a worker with epochd 0.2 has served this run, and its steps have no positions; finish or terminate such runs, ' +
-  'stop the old workers, and start a new run (upgrade step "Number the steps of a run" in the changelog of 0.3.0)';
+  `stop the old workers, and start a new run ${upgradeStep('Number the steps of a run')}`;
 
 /** Whether an activity belongs to this package, and is no step. */
 export function isOwnActivity(type: string): boolean {
