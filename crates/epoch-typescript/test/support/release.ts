@@ -7,7 +7,7 @@ import * as esbuild from 'esbuild';
 import { run, setting } from './cluster.js';
 
 /** Workers of this release must be able to share a queue with today's. */
-const COMMIT = '3661a94a';
+const COMMIT = 'ef3c6c9f';
 
 /** Returns a folder with a copy of the compiled tests. A program in that copy imports the release as `epochd`. */
 export async function buildEarlierRelease(): Promise<string> {
