@@ -29,7 +29,7 @@ def _given(name: str) -> str:
 @pytest.fixture
 def client() -> Iterator[epochd.Client]:
     _given("EPOCHCTL_ENDPOINTS")
-    with epochd.connect(holder="tester") as connected:
+    with epochd.connect(holder="tester", barriers=[]) as connected:
         yield connected
 
 

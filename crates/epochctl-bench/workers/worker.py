@@ -164,7 +164,8 @@ def main() -> None:
         with epochd.connect() as client:
             asyncio.run(hold(client, PLAN["grants"], PLAN["spread_s"]))
     else:
-        with epochd.connect() as client:
+        # The jobs read nothing, so they need no barrier.
+        with epochd.connect(barriers=[]) as client:
             run_jobs([on_epochd(client, task) for _ in workers])
 
 

@@ -1,7 +1,7 @@
 """Hold a scope of an epochd cluster, and have the database refuse a late write.
 
-with epochd.connect() as client, client.grant("reports/x", wait=30) as g:
-    with g.transaction(connection):  # admits first: read and write inside it
+with epochd.connect(barriers=[connection]) as client, client.grant("reports/x", wait=30) as g:
+    with g.transaction(connection):
         connection.execute("UPDATE report SET body = 'final' WHERE id = 'x'")
 """
 

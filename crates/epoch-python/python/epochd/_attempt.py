@@ -28,9 +28,6 @@ _running: dict[tuple[str, int], Attempt] = {}
 class Limit(Protocol):
     """Says when a job system gives an attempt up. Any thread may call it."""
 
-    #: The attempt's deadline, in seconds of the lease clock.
-    deadline: float
-
     def reason(self) -> str | None:
         """Returns why the job system has given the attempt up, or None if it has not."""
 

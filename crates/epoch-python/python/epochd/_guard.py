@@ -18,7 +18,7 @@ from ._errors import Error, GrantLost, IntentReused, Refused, Superseded, UsageE
 from ._intents import OTHER_STATEMENT, IntentUse
 from ._lease import Lease, log
 from ._transactions import Admitted, TransactionIdentity
-from ._write import NO_PAYLOAD, Admission, Write
+from ._write import Admission, Write
 
 T = TypeVar("T")
 
@@ -160,15 +160,11 @@ class Guard(ABC):
         use = self.lease.use_of(write, self.database)
         if use is None:
             return admission
-        # A block may repeat its own intents, as for a job that is delivered again. But a statement
-        # that is replayed without its digest is not the write that the block has admitted.
-        is_once = write.statement_digest == NO_PAYLOAD or self.lease.is_task_intent(use.intent)
-        if admission.replayed and is_once and use.is_known():
+        if admission.replayed and use.is_reused_by(write.statement):
             self.records_reuse = False
             raise use.refusal()
-        if write.statement_digest is None:
-            use.remember()
-            self._new_use = None if admission.replayed else use
+        use.remember(write.statement)
+        self._new_use = None if admission.replayed else use
         return admission
 
     @contextmanager
@@ -231,7 +227,12 @@ class Guard(ABC):
             raise
 
     async def advance(self) -> bool:
-        """Returns only when the barrier is committed."""
+        """Commits a barrier, after which the application may write to this database."""
+        has_risen = await self._raise_barrier()
+        self.lease.fenced_databases.add(self.database)
+        return has_risen
+
+    async def _raise_barrier(self) -> bool:
         next_step = (
             "a barrier must commit by itself, so commit or roll back first, raise it on another "
             "connection, or call admit() in this transaction before you read"
@@ -243,11 +244,6 @@ class Guard(ABC):
                 pass
         if self.driver.is_joined():
             raise UsageError(f"the session's connection is in a transaction already; {next_step}")
-        has_risen = await self._retry_barrier()
-        self.lease.fenced_databases.add(self.database)
-        return has_risen
-
-    async def _retry_barrier(self) -> bool:
         for _ in range(_BARRIER_RETRIES):
             try:
                 return await self._commit_barrier()
@@ -272,9 +268,10 @@ class Guard(ABC):
         """Raises the fence before a read on this connection.
 
         In an open transaction the barrier is not committed, but the fence's lock protects the read.
+        It never counts for the application's own writes, whose reads may have come earlier.
         """
         if not await self.driver.in_transaction():
-            return await self.advance()
+            return await self._raise_barrier()
         async with self._all_or_nothing(None):
             return await self._following(self._advance)
 

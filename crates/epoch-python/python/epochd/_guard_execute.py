@@ -28,24 +28,24 @@ from ._guard_postgres import (
     VERSION,
     admit_values,
 )
+from ._intents import is_task_intent
 from ._one_statement import require_one_statement
 from ._statement_digest import statement_digest
 from ._transactions import Admitted
-from ._write import NO_PAYLOAD, Executed, Write
+from ._write import Executed, Write
 
 
 async def execute(guard: Guard, write: Write, statement: Statement) -> Executed:
     require_one_statement(guard.driver.text_of(statement.sql))
-    driver, lease = guard.driver, guard.lease
-    if write.intent is None or write.payload is not None or lease.is_task_intent(write.intent):
+    if write.intent is None or write.payload is not None or is_task_intent(write.intent):
         return await _execute(guard, write, statement)
-    digest = statement_digest(driver.content_of(statement.sql), statement.params)
+    digest = statement_digest(guard.driver.content_of(statement.sql), statement.params)
+    write = replace(write, statement=digest)
     guard.records_reuse = False
     with suppress(IntentReused):
-        return await _execute(guard, replace(write, statement_digest=digest), statement)
+        return await _execute(guard, replace(write, presents_statement=True), statement)
     # The intent may be stored without a payload, as by `Grant.transaction` or by version 0.2.
-    guard = type(guard)(driver, lease)
-    return await _in_transaction(guard, replace(write, statement_digest=NO_PAYLOAD), statement)
+    return await _in_transaction(type(guard)(guard.driver, guard.lease), write, statement)
 
 
 async def _execute(guard: Guard, write: Write, statement: Statement) -> Executed:
@@ -113,9 +113,8 @@ async def _pipeline(guard: Guard, write: Write, statement: Statement) -> Execute
         admitted.end()
         lease.on_transaction_end()
     lease.routes.add(route)
-    use = lease.use_of(write, lease.cluster.courier.databases[route])
-    if use is not None and write.statement_digest is None:
-        use.remember()
+    if use := lease.use_of(write, lease.cluster.courier.databases[route]):
+        use.remember(write.statement)
     return Executed(False, revision, None, *result)
 
 

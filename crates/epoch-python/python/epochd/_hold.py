@@ -194,6 +194,9 @@ def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
         lease.doubt()
     if loss is None and error is None:
         lease.succeed()
+        if lease.is_step and lease.attempt is not None:
+            # A replaced attempt must not report success, and its notice may still be on its way.
+            lease.doubt()
     lease.end()
     return loss
 
@@ -235,6 +238,8 @@ def _raise_step_replacement(lease: Lease, error: BaseException | None) -> None:
 def _raise_explained_loss(
     lease: Lease, loss: GrantLost | None, error: BaseException | None
 ) -> None:
+    if lease.is_step and isinstance(late := lease.real_loss(), AttemptReplaced):
+        loss = loss or late
     try:
         _raise_loss(lease, loss, error)
     except GrantLost as lost:

@@ -7,6 +7,7 @@ not retry a write that it knows to be stored.
 from __future__ import annotations
 
 import itertools
+import re
 from collections import OrderedDict
 from typing import NamedTuple
 
@@ -14,6 +15,7 @@ from ._errors import IntentReused, upgrade_step
 
 #: How many uses this process remembers. A partition's worker may use intents without end.
 _USES_MAX = 16_384
+_TASK_INTENT = re.compile(r"task:[0-9a-f]{32}(:|$)")
 _STEP = upgrade_step("Give each action its own intent")
 #: The advice for a write without a payload, whose intent the guard has refused.
 OTHER_STATEMENT = (
@@ -23,8 +25,14 @@ OTHER_STATEMENT = (
 
 #: Yields a number for each block that uses intents.
 block_numbers = itertools.count()
-#: The uses that are stored, or whose transaction is open. The oldest comes first.
-_uses: OrderedDict[IntentUse, None] = OrderedDict()
+#: The uses that are stored, or whose transaction is open, with the digest of their statement if
+#: they had one. The oldest comes first.
+_uses: OrderedDict[IntentUse, bytes | None] = OrderedDict()
+
+
+def is_task_intent(intent: str) -> bool:
+    """Whether the id has the form that `Grant.task_intent` returns."""
+    return _TASK_INTENT.match(intent) is not None
 
 
 class IntentUse(NamedTuple):
@@ -35,11 +43,17 @@ class IntentUse(NamedTuple):
     scope: str
     intent: str
 
-    def is_known(self) -> bool:
-        return self in _uses
+    def is_reused_by(self, statement: bytes | None) -> bool:
+        """Whether a replayed write, with this digest of its statement, is a second action.
 
-    def remember(self) -> None:
-        _uses[self] = None
+        A block may repeat an id of its own, as for a job that is delivered to it again.
+        """
+        if is_task_intent(self.intent):
+            return self in _uses
+        return statement is not None and _uses.get(self, statement) != statement
+
+    def remember(self, statement: bytes | None) -> None:
+        _uses[self] = statement
         if len(_uses) > _USES_MAX:
             _uses.popitem(last=False)
 

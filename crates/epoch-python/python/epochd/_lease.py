@@ -28,7 +28,7 @@ from ._errors import (
     translated,
 )
 from ._gateway.block_calls import BlockCalls
-from ._intents import IntentUse, block_numbers
+from ._intents import IntentUse, block_numbers, is_task_intent
 from ._reply import Reply
 from ._session import POLL_MS_LAST, RELEASE_SECONDS, Session, sessions_of, when_closed
 from ._settings import Duration, GrantArguments, seconds, text
@@ -164,15 +164,12 @@ class Lease:
         with translated():
             return _native.task_intent(self.task, text("step", name))
 
-    def is_task_intent(self, intent: str) -> bool:
-        return self.task is not None and intent.startswith(self.task_intent(""))
-
     def use_of(self, write: Write, database: str) -> IntentUse | None:
         """Returns the write's use of its intent, or None if its payload tells actions apart."""
-        if write.intent is None:
+        if write.intent is None or write.presents_statement:
             return None
         user: object = self._number
-        if not self.is_task_intent(write.intent):
+        if not is_task_intent(write.intent):
             if write.payload is not None:
                 return None
         elif self.attempt is not None and not self.is_step:

@@ -9,9 +9,6 @@ from typing import Any
 from . import _native, _settings
 from ._errors import UsageError, translated
 
-#: The digest that a guard stores for an intent without a payload.
-NO_PAYLOAD = hashlib.sha256().digest()
-
 
 @dataclass(frozen=True)
 class Admission:
@@ -42,8 +39,10 @@ class Write:
     intent: str | None
     payload: bytes | str | None
     expected_revision: int | None
-    #: The digest that `Grant.execute` presents in place of a missing payload's.
-    statement_digest: bytes | None = None
+    #: The digest of the statement of a `Grant.execute` that has no payload.
+    statement: bytes | None = None
+    #: Whether the guard gets `statement` as the payload's digest.
+    presents_statement: bool = False
     #: False if this package makes the reads that the write depends on, and fences them itself.
     needs_barrier: bool = True
 
@@ -59,8 +58,9 @@ class Write:
 
     @property
     def digest(self) -> bytes:
-        payload = as_bytes("payload", self.payload or b"")
-        return self.statement_digest or hashlib.sha256(payload).digest()
+        if self.presents_statement and self.statement is not None:
+            return self.statement
+        return hashlib.sha256(as_bytes("payload", self.payload or b"")).digest()
 
 
 def intent_id(value: object) -> str:

@@ -7,14 +7,14 @@ import os
 import sys
 
 import epochd
-import psycopg
 from dbos import DBOS, SetWorkflowID
+from psycopg_pool import ConnectionPool
 
 #: The TTL must be longer than any pause between two steps, and than a restart after a crash.
 TTL = os.environ.get("TTL", "5m")
-DATABASE_URL = os.environ["DATABASE_URL"]
 
-client = epochd.connect()
+pool = ConnectionPool(os.environ["DATABASE_URL"], open=True)
+client = epochd.connect(barriers=[pool])
 step = DBOS.step(
     retries_allowed=True,
     max_attempts=20,
@@ -26,25 +26,21 @@ step = DBOS.step(
 
 @step
 def acquire(id: str) -> str:
-    db = psycopg.connect(DATABASE_URL)
-    with db, client.grant(f"reports/{id}", ttl=TTL, wait="1h", barriers=[db]) as g:
+    with client.grant(f"reports/{id}", ttl=TTL, wait="1h") as g:
         return g.detach()
 
 
 @step
 def draft(handle: str, id: str) -> str:
-    with client.resume(handle), psycopg.connect(DATABASE_URL) as db:
+    with client.resume(handle, step=DBOS.step_id), pool.connection() as db:
         earlier = db.execute("SELECT FROM report WHERE id = %s", [id]).rowcount
         return f"edition {earlier + 1}"  # the slow work goes here
 
 
 @step
 def save(handle: str, id: str, body: str) -> None:
-    with client.resume(handle) as g, psycopg.connect(DATABASE_URL) as db:
-        intent = f"{g.epoch}:{DBOS.step_id}"  # the epoch stands for this run
-        with g.transaction(db, intent=intent) as admission:
-            if not admission.replayed:
-                db.execute("INSERT INTO report VALUES (%s, %s)", (id, body))
+    with client.resume(handle, step=DBOS.step_id) as g, pool.connection() as db:
+        g.execute(db, "INSERT INTO report VALUES (%s, %s)", (id, body), intent=g.task_intent())
 
 
 @step
@@ -71,6 +67,7 @@ def main(workflow_id: str, id: str) -> None:
             DBOS.start_workflow(write_report, id).get_result()
     finally:
         DBOS.destroy()
+        pool.close()
 
 
 if __name__ == "__main__":

@@ -19,11 +19,11 @@ class Report(models.Model):
         app_label = "reports"
 
 
-@epochd.fenced("reports/{id}", wait=30, client=client)
+@epochd.fenced("reports/{id}", wait=30, client=client, barriers=[connection])
 def append(id: int, line: str) -> None:
-    with epochd.current_grant().transaction(connection):  # admit first, then read
-        report = Report.objects.get(pk=id)
-        report.body += line
+    report = Report.objects.get(pk=id)
+    report.body += line
+    with epochd.current_grant().transaction(connection):
         report.save()
 
 
@@ -31,14 +31,14 @@ def create(body: str) -> Report:
     with connection.cursor() as cursor:
         cursor.execute("SELECT nextval(pg_get_serial_sequence('reports_report', 'id'))")
         (id,) = cursor.fetchone()
-    with client.grant(epochd.scope("reports/{id}", id=id)) as g, g.transaction(connection):
+    with client.grant(f"reports/{id}", barriers=[]) as g, g.transaction(connection):
         return Report.objects.create(pk=id, body=body)
 
 
 def clear(request: object, id: int, revision: int) -> HttpResponse:
     """A view under ATOMIC_REQUESTS."""
     try:
-        with client.grant(f"reports/{id}", wait=5) as g:
+        with client.grant(f"reports/{id}", wait=5, barriers=[]) as g:
             g.admit(connection, expected_revision=revision)
     except (epochd.Refused, epochd.GrantLost):
         transaction.set_rollback(True)
@@ -49,6 +49,6 @@ def clear(request: object, id: int, revision: int) -> HttpResponse:
 
 class ReportAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     def save_model(self, request: Any, obj: Report, form: Any, change: bool) -> None:
-        with client.grant(epochd.scope("reports/{id}", id=obj.pk), wait=5) as g:
+        with client.grant(epochd.scope("reports/{id}", id=obj.pk), wait=5, barriers=[]) as g:
             g.admit(connection)  # the admin has begun a transaction
             obj.save(update_fields=form.changed_data)

@@ -22,7 +22,7 @@ class Job(NamedTuple):
 
 
 def consume(client: epochd.Client, db: psycopg.Connection, shard: int, jobs: Iterable[Job]) -> None:
-    with client.grant(f"payments/{shard}", wait="1m") as g:
+    with client.grant(f"payments/{shard}", wait="1m", barriers=[db]) as g:
         for job in jobs:
             row = (shard, job.account, job.cents)
             g.execute(db, "INSERT INTO payment VALUES (%s, %s, %s)", row, intent=job.id)

@@ -19,8 +19,7 @@ def write_or_save(
     """Writes the report. If this worker has been replaced, it saves a draft instead."""
     body = ""
     try:
-        with client.grant(f"reports/{id}", wait=30) as g:
-            g.advance(db)  # the barrier: no earlier holder writes from here on
+        with client.grant(f"reports/{id}", wait=30, barriers=[db]) as g:
             body = research()
             with g.transaction(db):
                 db.execute(UPSERT, (id, body))
@@ -46,7 +45,7 @@ def append(g: epochd.Grant, db: psycopg.Connection, id: str, line: str, job_id: 
     return not result.replayed
 
 
-@epochd.fenced("reports/{id}", wait="1m")
+@epochd.fenced("reports/{id}", wait="1m", barriers=[])  # it reads nothing before its transaction
 async def retract(db: asyncpg.Connection, id: str) -> None:
     async with epochd.current_grant().transaction(db):
         await db.execute("DELETE FROM report WHERE id = $1", id)

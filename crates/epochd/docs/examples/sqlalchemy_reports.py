@@ -14,7 +14,7 @@ class Report(Base):
     body: Mapped[str]
 
 
-@epochd.fenced("reports/{id}", wait=30)
+@epochd.fenced("reports/{id}", wait=30, barriers=[])
 def append(session: Session, id: str, line: str) -> None:
     epochd.current_grant().admit(session)  # admit first, then read
     report = session.get_one(Report, id)

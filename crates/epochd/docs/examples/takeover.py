@@ -10,13 +10,12 @@ db = sqlite3.connect(":memory:")
 db.execute("CREATE TABLE report (id PRIMARY KEY, body)")
 epochd.sqlite.install(db)
 epochd.sqlite.protect(db, "report")
-client = epochd.connect()
+client = epochd.connect(barriers=[db])
 
 
 def write_report(worker: str, research: Callable[[], str]) -> None:
     try:
         with client.grant("reports/note", wait=30) as g:
-            g.advance(db)  # the barrier: no earlier holder writes from here on
             print(f"{worker} holds {g.scope}")
             body = research()
             with g.transaction(db):

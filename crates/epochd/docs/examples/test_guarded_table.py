@@ -33,7 +33,7 @@ def db(database_url: str) -> Iterator[psycopg.Connection[Any]]:
 
 @pytest.mark.parametrize("body", "abcdefgh")
 def test_a_report_is_written_once(db: psycopg.Connection[Any], body: str) -> None:
-    with epochd.connect() as client, client.grant("reports/x") as g:
+    with epochd.connect(barriers=[db]) as client, client.grant("reports/x") as g:
         for _ in range(2):
             with g.transaction(db, intent="write", payload=body) as admission:
                 if not admission.replayed:

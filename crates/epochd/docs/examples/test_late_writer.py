@@ -14,9 +14,8 @@ client = epochd.connect()
 
 
 def write_report(db: sqlite3.Connection, research: Callable[[], str]) -> None:
-    with client.grant("reports/x") as g:
+    with client.grant("reports/x", barriers=[db]) as g:
         body = research()
-        g.check()
         with g.transaction(db):
             db.execute("INSERT INTO report VALUES (?)", (body,))
 
