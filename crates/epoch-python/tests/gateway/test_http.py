@@ -195,20 +195,17 @@ def test_two_jobs_behind_one_queue_each_send_their_mail(
     client: epochd.Client, stage: Stage, http: Http
 ) -> None:
     gateway = epochd.Gateway(url := stage.gateway(stage.api().url, "--intent", "{body.to}"))
-    for unbound in [lambda: gateway.fence(http.client), lambda: _with_prefix(url)]:
-        with pytest.raises(epochd.UsageError, match='"Bind each client to its grant"'):
-            unbound()
+    prefix: Any = "jobs/"
+    with pytest.raises(epochd.UsageError, match='"Bind each client to its grant"'):
+        epochd.Gateway(url, scope_prefix=prefix)
+    with pytest.raises(epochd.UsageError, match='"Bind each client to its grant"'):
+        gateway.fence(http.client)
     with client.grant(new_job()) as a:
         queues_consumer = contextvars.copy_context()
         with client.grant(new_job()) as b:
             for view in [http.bound(gateway, a), http.bound(gateway, b)]:
                 assert queues_consumer.run(view.post, f"{url}/mail").status_code == 200
     assert stage.take_mails() == ["ada", "ada"]
-
-
-def _with_prefix(url: str) -> object:
-    options: Any = {"scope_prefix": "jobs/"}
-    return epochd.Gateway(url, **options)
 
 
 def test_a_read_raises_the_fence_so_that_no_update_is_lost(

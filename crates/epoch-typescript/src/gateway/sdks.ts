@@ -95,6 +95,10 @@ export function clientView(client: SdkClient, members: object): SdkClient {
   // Give the view its own methods, so that a wrapper which one job sets on its view does not affect other jobs.
   for (const name of ['callTool', 'tools']) if (name in ofClass) own[name] = ofClass[name];
   const view = viewOf(client, own);
+  // A resource in the client's cache may be older than the previous holder's last write.
+  const read = ofClass.readResource as (params: unknown, options: object) => unknown;
+  own.readResource = (params: unknown, options?: object) =>
+    read.call(view, params, { cacheMode: 'refresh', ...options });
   // Give each view its own `experimental.tasks`. The client caches that object, and binds it to whichever client
   // or view reads it first.
   const Tasks = client.experimental?.tasks?.constructor as (new (client: SdkClient) => object) | undefined;

@@ -2,7 +2,7 @@
 
 import { Buffer } from 'node:buffer';
 import { type EpochError, fromGateway } from '../errors.js';
-import type { Tries } from './tries.js';
+import type { Fields, Tries } from './tries.js';
 
 /** The most bytes that are read of a receipt or a refusal. Both are far shorter. */
 const ANSWER_BYTES_MAX = 64 * 1024;
@@ -14,8 +14,8 @@ export function parseUrl(url: string, base?: URL): URL | undefined {
 
 export function headersFor(tries: Tries, method: string, url: URL): Record<string, string> {
   // Make the gateway hide redirects, so that a `fetch` which ignores `redirect` cannot leak the certificate.
-  const fields = Object.entries({ ...tries.fields(method, url.origin + url.pathname), redirect: 'manual' });
-  return Object.fromEntries(fields.map(([name, value]) => [`epoch-${name}`, String(value)]));
+  const fields: Fields = { ...tries.fields(method, url.origin + url.pathname), redirect: 'manual' };
+  return Object.fromEntries(Object.entries(fields).map(([name, value]) => [`epoch-${name}`, String(value)]));
 }
 
 /**

@@ -43,7 +43,7 @@ async function resultOf({ method, params = {} }: Call): Promise<object> {
   if (method === 'initialize') return { protocolVersion: '2025-11-25', capabilities, serverInfo: INFO };
   if (method === 'server/discover') return { supportedVersions: ['2026-07-28'], capabilities, serverInfo: INFO };
   if (method === 'tools/list') return { tools: [TOOL], ttlMs: 0, cacheScope: 'private' };
-  if (method === 'resources/read') return { contents: [], ttlMs: 0, cacheScope: 'private' };
+  if (method === 'resources/read') return { contents: [], ttlMs: 600_000, cacheScope: 'private' };
   if (method === 'tasks/get') return { ...task, status: mayAnswer ? 'completed' : 'working' };
   if (to === 'ask' && !params.inputResponses) {
     return { resultType: 'input_required', inputRequests: { ok: { method: 'elicitation/create', params: QUESTION } } };
@@ -65,6 +65,7 @@ const answerCall: Handler = async (request, body, response) => {
 };
 const server = await serve(answerCall);
 const url = `${await startGateway(`${server}/mcp`, '--mcp', '--proof')}/mcp`;
+const plainUrl = `${await startGateway(`${server}/mcp`, '--mcp', '--read-only=look')}/mcp`;
 /** This gateway names each call after its recipient. */
 const namedUrl = `${await startGateway(`${server}/mcp`, '--mcp', '--intent={arguments.to}')}/mcp`;
 const proof = { proof: true };
@@ -163,7 +164,7 @@ for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newC
   });
 
   test(`${version}: a call needs a name under a task, and a step names one`, async (t) => {
-    const { bind } = await open(t, `${await startGateway(`${server}/mcp`, '--mcp')}/mcp`);
+    const { bind } = await open(t, plainUrl);
     // A framework may pass any error to the model, and go on.
     const mailTo = (recipients: string[]) => async (g: Grant) => {
       for (const to of recipients) await bind(g)(to).catch(() => undefined);
@@ -178,7 +179,7 @@ for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newC
   });
 
   test(`${version}: a read-only tool and a resource raise the fence`, async (t) => {
-    const { mail, bind } = await open(t, `${await startGateway(`${server}/mcp`, '--mcp', '--read-only=look')}/mcp`);
+    const { mail, bind } = await open(t, plainUrl);
     const reads = [
       (view: Client) => view.callTool({ name: 'look', arguments: {} }),
       (view: Client) => view.readResource({ uri: 'mail://outbox' }),
@@ -186,8 +187,9 @@ for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newC
     for (const read of reads) {
       const a = await client.grant(job);
       await bind(a)('first');
+      await read(fenceTools(mail as Client, { grant: a }));
       await cluster.expire(job, { unaware: true });
-      await client.withGrant(job, async (b) => void (await read(fenceTools(mail as Client, { grant: b }))));
+      await client.withGrant(job, async (b): Promise<unknown> => read(fenceTools(mail as Client, { grant: b })));
       await assert.rejects(bind(a)('late'), Superseded);
       await a.release();
       await read(fenceTools(mail as Client, { grant: a }));
@@ -324,7 +326,7 @@ test('a call that has started a task is in doubt until the result is fetched', a
 });
 
 test('the example calls its tool', async () => {
-  assert.deepEqual(await callTool(`${await startGateway(`${server}/mcp`, '--mcp')}/mcp`), SENT);
+  assert.deepEqual(await callTool(plainUrl), SENT);
 });
 
 test('an unchanged stdio server is fenced', async (t) => {
@@ -384,7 +386,7 @@ test("a step's retry waits for its earlier attempt's call, and gets the replay",
 });
 
 test("a step that catches its call's abort fails, unless it gets the answer", async (t) => {
-  const { send } = await newClient(t, `${await startGateway(`${server}/mcp`, '--mcp')}/mcp`);
+  const { send } = await newClient(t, plainUrl);
   const handle = await client.withGrant(job, (g) => g.detach());
   const abandonCall = () => abandon((signal) => send({ to: 'slow' }, signal));
   const asBlock = () => client.withResumed(handle, { step: 1, attempt: 1 }, abandonCall);

@@ -99,7 +99,7 @@ async def call_fenced(
                 # The step's earlier attempt may have made this call. If the step succeeded, the
                 # model would repeat the call in another step, and so under another intent.
                 calls.failure = error
-            if error is not refusal or isinstance(error, GrantLost) or calls.failure is not None:
+            if isinstance(error, GrantLost) or calls.failure is not None:
                 raise
             break
     marks = _meta_of(result)
