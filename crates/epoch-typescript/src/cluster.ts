@@ -7,7 +7,6 @@ import { HolderName } from './holder-name.js';
 import type { Settings } from './settings.js';
 import type { Answer } from './transport/try.js';
 import { call, type Limits } from './transport/call.js';
-import { Fallback } from './transport/fallback.js';
 import { Gate } from './transport/gate.js';
 import { type Call, Pool } from './transport/pool.js';
 import type { Route } from './transport/route.js';
@@ -22,8 +21,6 @@ export class Cluster {
   readonly pool: Pool;
   readonly certificates: CertificateWatch;
   readonly holder: HolderName;
-  /** This fallback becomes active when a node refuses to open a session and acquire a scope in one call. */
-  readonly plainOpens = new Fallback();
   readonly #gate = new Gate(CALLS_IN_FLIGHT_MAX);
   readonly #fetchPage: FetchPage = async (after) =>
     (await this.call<Awaited<ReturnType<FetchPage>>>({ method: 'GET', path: bundlePath(after) })).body;

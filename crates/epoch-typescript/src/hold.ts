@@ -6,7 +6,7 @@ import { replacementFor } from './attempts/replacement.js';
 import type { TaskAttempt } from './attempts/task.js';
 import { after } from './clock.js';
 import type { Cluster } from './cluster.js';
-import { AttemptReplaced, GrantLost, Superseded, UsageError } from './errors.js';
+import { AttemptReplaced, GrantLost, UsageError } from './errors.js';
 import { BlockCalls } from './gateway/block-calls.js';
 import { formatHandle } from './handle.js';
 import { addHold, removeHold } from './holds.js';
@@ -204,8 +204,9 @@ export class Hold implements Lease {
   async explain(error: unknown): Promise<unknown> {
     if (!this.isStep) return this.#delivery ? this.#delivery.explain(this.#session.cluster, error) : error;
     const loss = this.#session.loss();
-    const isOwnLoss = error instanceof Superseded && !(error instanceof AttemptReplaced) && this.#refusal !== undefined;
-    return isOwnLoss && loss instanceof AttemptReplaced ? replacementFor(loss, error) : error;
+    const isPlainLoss = error instanceof GrantLost && !(error instanceof AttemptReplaced);
+    if (!isPlainLoss || !(loss instanceof AttemptReplaced)) return error;
+    return error === this.#refusal || error.detail.scope === this.scope ? replacementFor(loss, error) : error;
   }
 
   progress(): void {

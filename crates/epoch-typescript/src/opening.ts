@@ -22,8 +22,6 @@ export interface Granted {
 
 export interface Opened {
   session_id: string;
-  task?: unknown;
-  attempt?: unknown;
   grant?: Granted | null;
 }
 
@@ -50,8 +48,7 @@ export class Opening {
     const { ttlMs, stallLimitMs, attempt } = request;
     const acquire = { ...acquireFields(request, FIRST_REQUEST_ID), first_sent_ms: wallMs() };
     const terms = { ttl: `${ttlMs}ms`, open_id: randomUUID(), stall_limit: stallLimitMs && `${stallLimitMs}ms` };
-    const isPlain = cluster.plainOpens.isActive;
-    this.#body = { ...holder, ...terms, ...attempt, acquire: isPlain ? undefined : acquire };
+    this.#body = { ...holder, ...terms, ...attempt, acquire };
   }
 
   /** Whether the cluster may have made a grant in a session whose id this client has not received. */
@@ -63,8 +60,7 @@ export class Opening {
   async send(deadlineMs?: number): Promise<Answer<Opened>> {
     const { cluster } = this;
     const { attempt } = this.request;
-    const hasAcquire = this.#body.acquire !== undefined;
-    this.#mayAcquire = this.isInDoubt || hasAcquire;
+    this.#mayAcquire = this.isInDoubt || this.#body.acquire !== undefined;
     try {
       const request = { method: 'POST', path: '/v1/sessions', body: this.#body, doubts: this.#doubts } as const;
       const answer = await cluster.call<Opened>(request, { deadlineMs });
@@ -73,15 +69,8 @@ export class Opening {
       this.#doubts = { count: 0 };
       if (typeof answer.body.session_id === 'string') return answer;
     } catch (error) {
-      if (!(error instanceof EpochError)) throw error;
-      if (hasAcquire && error.reason === 'INVALID_ARGUMENT' && error.message.includes('unknown field `acquire`')) {
-        cluster.plainOpens.activate();
-        this.#body.acquire = undefined;
-        return this.send(deadlineMs);
-      }
-      if (!attempt) throw error;
-      if (error.reason === 'ATTEMPT_REPLACED') throw replacementOf(attempt, Number(error.detail.attempt));
-      throw /unknown field `(task|attempt)`/.test(error.message) ? withoutAttempts() : error;
+      if (!attempt || !(error instanceof EpochError) || error.reason !== 'ATTEMPT_REPLACED') throw error;
+      throw replacementOf(attempt, Number(error.detail.attempt));
     }
     throw new Unavailable("the answer is not an epochd node's; check that the endpoints are client addresses");
   }
@@ -94,9 +83,4 @@ export class Opening {
   giveUp(): void {
     if (!this.isInDoubt) this.#body.acquire = undefined;
   }
-}
-
-export function withoutAttempts(): EpochError {
-  const message = "a node is too old for task and attempt; upgrade all nodes, and then raise the cluster's format";
-  return new EpochError(message, { reason: 'UNIMPLEMENTED' });
 }

@@ -42,9 +42,6 @@ export class RecordOrder {
         return await send({ ...call, body: { ...call.body, request_id: this.#lastId }, doubts });
       } catch (error) {
         if (!(error instanceof EpochError)) throw error;
-        // If a node rejects the field `request_id`, the cluster's format is below 5, so resend the write without
-        // an id. The next write is sent with an id again, because the cluster may have been upgraded by then.
-        if (error.message.includes('unknown field `request_id`')) return await send(call);
         this.#follow(error, doubts.count > 0, endMs);
       } finally {
         if (call.doubts) call.doubts.count += doubts.count;

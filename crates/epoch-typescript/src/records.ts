@@ -4,7 +4,6 @@
 import { Buffer } from 'node:buffer';
 import { randomUUID } from 'node:crypto';
 import type { Cluster } from './cluster.js';
-import { EpochError } from './errors.js';
 import type { Hold } from './hold.js';
 import { RecordOrder } from './record-order.js';
 import { checkIntent, checkOptions, type Duration, durationMs, text, whole } from './values.js';
@@ -120,22 +119,14 @@ export async function changeRecord<T>(hold: Hold, options: PutRecordOptions, val
   const request = { method: value ? 'PUT' : 'DELETE', path: pathOf(hold.scope), body, doubts } as const;
   const order = orders.get(hold) ?? new RecordOrder(hold.session);
   orders.set(hold, order);
-  const answer = order.write<RecordChange & { ttl?: string; request_id?: number }>(request).catch((error: unknown) => {
+  const answer = order.write<RecordChange & { ttl?: string; request_id?: number }>(request);
+  const change = await answer.catch((error: unknown) => {
     if (doubts.count > 0) hold.recordWrite(intent, false);
-    const isOlderNode = error instanceof EpochError && error.message.includes('unknown field `ttl`');
-    throw isOlderNode ? needsUpgrade("a node is too old for a record's ttl") : error;
+    throw error;
   });
-  const { ttl: confirmed, ...change } = await answer;
   // If several tries were sent, an earlier one may be the write that was replayed.
   hold.recordWrite(intent, change.replayed && doubts.count === 1);
   delete change.request_id;
-  if (ttl !== undefined && confirmed === undefined) {
-    throw needsUpgrade('an older node wrote the record without its ttl, so it will not expire');
-  }
+  delete change.ttl;
   return change as T;
-}
-
-function needsUpgrade(cause: string): EpochError {
-  const message = `${cause}; upgrade every node, run \`epochctl version raise --to 4\`, and repeat this`;
-  return new EpochError(message, { reason: 'UNIMPLEMENTED' });
 }

@@ -16,7 +16,7 @@ import { LeaseCell, type Loss, lossFor } from './keepalive/cell.js';
 import { Keepalives, startThread } from './keepalive/index.js';
 import type { Address } from './keepalive/keeper.js';
 import type { Held } from './keepalive/renewal.js';
-import { acquireFields, FIRST_REQUEST_ID, type Granted, type Opened, Opening, withoutAttempts } from './opening.js';
+import { acquireFields, FIRST_REQUEST_ID, type Granted, Opening } from './opening.js';
 import type { GrantRequest } from './settings.js';
 import { refusalOf, resumeCall, type Resumed, type Step, stepReplaced } from './step.js';
 import type { Limits } from './transport/call.js';
@@ -290,24 +290,21 @@ export class Session implements Certified {
   }
 
   async #open(holder: string): Promise<void> {
-    const { ttlMs, attempt } = this.request;
+    const { ttlMs } = this.request;
     this.#over.signal.throwIfAborted();
     const identity = { holder, holder_key: this.key?.thumbprint };
     const opening = new Opening(this.cluster, this.request, identity);
     this.#opening = opening;
     for (let count = 0; count < OPENS_MAX && this.cell.endMs - nowMs() < ttlMs / 2; count++) {
-      const body = await this.#sendOpen(opening);
-      // A node without support for attempts ignores `task` and `attempt`, and does not echo them.
-      if (attempt && (body.task !== attempt.task || body.attempt !== attempt.attempt)) throw withoutAttempts();
+      await this.#sendOpen(opening);
     }
   }
 
-  async #sendOpen(opening: Opening, deadlineMs?: number): Promise<Opened> {
+  async #sendOpen(opening: Opening, deadlineMs?: number): Promise<void> {
     const { body, sentMs } = await opening.send(deadlineMs);
     this.#id = body.session_id;
     this.#firstGrant = body.grant ? { body: body.grant, sentMs } : undefined;
     this.cell.renew(sentMs, this.ttlMs);
-    return body;
   }
 
   /**

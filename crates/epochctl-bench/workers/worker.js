@@ -46,7 +46,8 @@ const writeWithToken = async (pool, id, token) => {
 
 /** @type {(client: import('epochd').Client, pool: pg.Pool) => Job} */
 const onEpochd = (client, pool) => (id) =>
-  client.withGrant(`jobs/${id}`, {}, async (g) => {
+  // A job reads nothing, so it needs no barrier.
+  client.withGrant(`jobs/${id}`, { barriers: [] }, async (g) => {
     const granted = performance.now();
     if (plan.task === 'token-column') await writeWithToken(pool, id, String(g.epoch));
     else if (plan.task === 'statement') await g.execute(pool, plan.sql.guarded_write, [id, plan.body]);

@@ -6,8 +6,8 @@ import { UsageError } from '../errors.js';
 import { checkName, whole } from '../values.js';
 
 const TASK_BYTES_MAX = 1024;
-/** The longest `step`, in bytes, that fits into an intent id after the task's digest. */
-const STEP_BYTES_MAX = 218;
+/** The longest action's name, in bytes, that fits into an intent id after the task's digest. */
+const NAME_BYTES_MAX = 218;
 /** The longest part of a task's name that is not hashed. Three parts of this length fit in a name. */
 const PART_BYTES_MAX = 256;
 
@@ -38,9 +38,9 @@ export function describeAttempt({ task, attempt }: TaskAttempt): string {
 /**
  * Returns a task's intent id. Guards store it and the other libraries compute it too, so its form must not change.
  */
-export function taskIntent(task: string, step: string): string {
+export function taskIntent(task: string, name: string): string {
   const intent = `task:${digest(task)}`;
-  return step === '' ? intent : `${intent}:${checkName('step', step, STEP_BYTES_MAX)}`;
+  return name === '' ? intent : `${intent}:${checkName('name', name, NAME_BYTES_MAX)}`;
 }
 
 export function isTaskIntent(intent: string): boolean {

@@ -78,18 +78,11 @@ describe('a grant with an attempt', () => {
     await assert.rejects(revoked, { name: 'GrantLost' });
   });
 
-  test('is refused, and leaves no session, if a node drops the attempt', async () => {
-    const drop: Fetch = (url, init) => fetch(url, { ...init, body: init.body?.replace(/,"task".*/, '}') });
-    const old = connect({ endpoints, holder: scope, ttl: '10m', fetch: drop });
-    await assert.rejects(old.grant(scope, { task, attempt: 1 }), { reason: 'UNIMPLEMENTED' });
-    await until(async () => (await sessionsOf(scope)).length === 0);
-  });
-
   test('has the intents that the other libraries compute', async () => {
     await using g = await client.grant(scope, { task: 'abc', attempt: Number.MAX_SAFE_INTEGER });
     const intent = 'task:ba7816bf8f01cfea414140de5dae2223';
     assert.deepEqual([g.taskIntent(), g.taskIntent('mail')], [intent, `${intent}:mail`]);
-    assert.throws(() => g.taskIntent('x'.repeat(219)), /step has 219 bytes/);
+    assert.throws(() => g.taskIntent('x'.repeat(219)), /name has 219 bytes/);
     await client.withGrant(randomUUID(), (plain) => assert.throws(() => plain.taskIntent(), /has no task/));
   });
 

@@ -129,15 +129,4 @@ describe('an open', { concurrency: true }, () => {
     await other.close();
     assert.deepEqual(later, []);
   });
-
-  test('is repeated without its acquire for an older node, which the client remembers', async (t) => {
-    const { proxy, behind } = await proxied(t);
-    proxy.isOlder = true;
-    for (const isFirst of [true, false]) {
-      await behind.withGrant('older', () => undefined);
-      assert.equal(proxy.refusedAcquires > 0, isFirst);
-      assert.deepEqual(callsOf(proxy), ['POST /v1/sessions', 'POST /v1/acquire', 'DELETE /v1/sessions/ID']);
-      proxy.refusedAcquires = 0;
-    }
-  });
 });

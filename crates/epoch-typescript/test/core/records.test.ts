@@ -27,18 +27,13 @@ test('a bad lifetime is refused, and nothing is written', async () => {
   assert.deepEqual(await client.listRecords('bad'), []);
 });
 
-test('a node that refuses or drops the lifetime is named as too old', async () => {
-  const rename: Fetch = async (url, init) => {
-    if (init.method !== 'PUT') return fetch(url, init);
-    const refusal = await fetch(url, { ...init, body: init.body?.replace('"ttl"', '"ttx"') });
-    return new Response((await refusal.text()).replaceAll('ttx', 'ttl'), refusal);
-  };
-  const drop: Fetch = (url, init) =>
-    fetch(url, init.method === 'PUT' ? { ...init, body: init.body?.replace(/,"ttl":"\w+"/, '') } : init);
-  for (const older of [rename, drop]) {
-    await using g = await connect({ endpoints, fetch: older }).grant(older.name);
-    await assert.rejects(g.putRecord('x', { ttl: '1h' }), { reason: 'UNIMPLEMENTED', message: /upgrade every node/ });
-  }
+test('a named write replays after any number of unnamed ones', async () => {
+  await client.withGrant('progress', async (g) => {
+    await g.putRecord('0', { intent: 'start' });
+    for (let page = 1; page <= 40; page++) await g.putRecord(String(page));
+  });
+  const { replayed } = await client.withGrant('progress', (g) => g.putRecord('0', { intent: 'start' }));
+  assert.deepEqual([replayed, (await client.getRecord('progress')).text], [true, '40']);
 });
 
 const isWrite = (url: string, { method }: { method: string }) => url.includes('/v1/record?') && method !== 'GET';
@@ -107,15 +102,4 @@ test('an overtaken write is sent again, unless it may have taken effect', async 
     else await g.putRecord('own');
     assert.equal((await g.getRecord()).text, isDelivered ? '' : 'own');
   }
-});
-
-test('a node that knows no request id gets the write without one', async () => {
-  const older: Fetch = async (url, init) => {
-    if (!isWrite(url, init) || !init.body?.includes('"request_id"')) return fetch(url, init);
-    const refusal = await fetch(url, { ...init, body: init.body.replace('"request_id"', '"request_ix"') });
-    return new Response((await refusal.text()).replaceAll('request_ix', 'request_id'), refusal);
-  };
-  await using g = await connect({ endpoints, fetch: older }).grant('unordered');
-  await g.putRecord('x');
-  assert.equal((await g.deleteRecord()).deleted, true);
 });

@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { Annotation, Command, interrupt, START, StateGraph } from '@langchain/langgraph';
 import { emptyCheckpoint } from '@langchain/langgraph-checkpoint';
 import { PostgresSaver } from '@langchain/langgraph-checkpoint-postgres';
-import { currentGrant, GrantLost, withAttempt } from 'epochd';
+import { connect, currentGrant, GrantLost, withAttempt } from 'epochd';
 import { FencedSaver } from 'epochd/langgraph';
 import PQueue from 'p-queue9';
 import pg from 'pg';
@@ -36,6 +36,17 @@ function thread(id: string = randomUUID()) {
 
 test("the manual's worker runs, and continues its thread", async () => {
   assert.deepEqual([await work(client, server.url()), await work(client, server.url())], [2, 4]);
+});
+
+test("a saver needs no barrier, and its own is none for the caller's earlier reads", async () => {
+  const { scope, config, put, count } = thread();
+  await using strict = connect({ endpoints: nodes.endpoints });
+  await strict.withGrant(scope, async (g) => {
+    await put(saver.bind(g));
+    await saver.bind(g).get(config);
+    await assert.rejects(g.execute(pool, 'SELECT'), { name: 'UsageError', message: /Name the barriers/ });
+  });
+  assert.equal(await count(), 1);
 });
 
 test('a graph ends with AttemptReplaced once the retry has taken its thread', async () => {

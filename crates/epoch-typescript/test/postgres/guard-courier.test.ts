@@ -49,7 +49,7 @@ async function behind(t: TestContext) {
   await admin("UPDATE epoch_guard.config SET bundle = NULL, keys = '{}'");
   await admin('SELECT epoch_guard.import_bundles($1)', oldChain);
   assert.ok(await accepts(stolen));
-  const writer = connect({ endpoints: nodes.endpoints, ttl: '2m' });
+  const writer = connect({ endpoints: nodes.endpoints, ttl: '2m', barriers: [] });
   t.after(() => writer.close());
   return writer;
 }

@@ -6,7 +6,7 @@ import { once } from 'node:events';
 import { type AddressInfo, connect, createServer } from 'node:net';
 import { test, type TestContext } from 'node:test';
 import { inspect } from 'node:util';
-import { type Database, withAttempt } from 'epochd';
+import type { Database } from 'epochd';
 import pg from 'pg';
 import postgres from 'postgres';
 import { statementStarts } from '../../src/postgres/one-statement.js';
@@ -110,7 +110,7 @@ test('statements are counted as the server counts them', async (t) => {
 });
 
 for (const driver of ['pg', 'pg with its option pipeline', 'postgres']) {
-  test(`${driver}: a grant's first and later writes take one round trip each, even at once`, async (t) => {
+  test(`${driver}: the writes of a grant and of a step take one round trip each, even at once`, async (t) => {
     const [proxy, row] = [await counting(t), subject()];
     const connectionString = proxy.url.href;
     const pool =
@@ -125,6 +125,11 @@ for (const driver of ['pg', 'pg with its option pipeline', 'postgres']) {
     await using g = await client.grant(row.scope);
     await Promise.all(['a', 'b', 'c'].map((body) => g.execute(pool, NOTE, [row.id, body], { intent: body })));
     assert.deepEqual([proxy.trips, await row.stored()], [3, ['a', 'b', 'c']]);
+
+    await using step = await client.resume(await g.detach(), { step: 1, attempt: 1, barriers: [pool] });
+    proxy.trips = 0;
+    await step.execute(pool, NOTE, [row.id, 'd'], { intent: step.taskIntent() });
+    assert.equal(proxy.trips, 1);
   });
 }
 
@@ -225,16 +230,4 @@ test('a call takes no transaction of the caller, and checks its arguments', asyn
   await assert.rejects(g.execute(await begun(t), 'SELECT'), /in a transaction already/);
   await assert.rejects(g.execute(db.root, 'SELECT', { intent: 'a' } as never), /as an array/);
   await assert.rejects(g.execute(db.root, 'SELECT', [], { intend: 'a' } as never), { name: 'UsageError' });
-});
-
-test("a step's replaced attempt writes nothing", async (t) => {
-  const [root, row] = [await used((await opened(t, 'pg')).root), subject()];
-  const handle = await client.withGrant(row.scope, (g) => g.detach());
-  const late = withAttempt({ task: row.id, attempt: 1 }, async () => {
-    await using g = await client.resume(handle);
-    await nodes.epochctl('session', 'open', '--ttl=1m', `--task=${row.id}`, '--attempt=2', '--holder=retry');
-    await g.execute(root, NOTE, [row.id, 'late']);
-  });
-  await assert.rejects(late, { name: 'AttemptReplaced' });
-  assert.deepEqual(await row.stored(), []);
 });

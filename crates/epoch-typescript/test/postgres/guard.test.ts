@@ -129,7 +129,7 @@ test('wrong arguments are named', async (t) => {
 
 test('a guard of step 6 in another schema says what it lacks, and is given its bundles', async (t) => {
   const db = await opened(t, 'pg');
-  await using other = connect({ endpoints: nodes.endpoints, guardSchema: 'order' });
+  await using other = connect({ endpoints: nodes.endpoints, guardSchema: 'order', barriers: [] });
   await using g = await other.grant(subject().scope);
   await assert.rejects(g.advance(db.root), { name: 'NotReady', message: /not installed in schema order/ });
   await admin(await nodes.epochctl('guard', 'sql', '--to=6', '--schema=order'));
@@ -152,7 +152,7 @@ test("a grant's first call is one statement, and two in a guard of step 14", asy
     await admin(await nodes.epochctl('guard', 'sql', ...step, `--schema=${schema}`));
     // Set `skew` to 0, because the guard challenges certificates from within `skew` of the server's start.
     await admin(`SELECT ${schema}.allow('app'), ${schema}.pin($1), ${schema}.configure('skew', '0')`, pin);
-    await using other = connect({ endpoints: nodes.endpoints, guardSchema: schema });
+    await using other = connect({ endpoints: nodes.endpoints, guardSchema: schema, barriers: [] });
     const job = () => other.withGrant(subject().scope, (g) => g.transaction(db, (_, { revision }) => revision));
     await job();
     query.mock.resetCalls();
@@ -169,7 +169,7 @@ test('after a failover holders write on, former ones do not, and without the clu
   await sql(promoted.url('admin'), "SELECT epoch_guard.configure('skew', '5 min')");
   let isCutOff = false;
   const flaky: typeof fetch = (...values) => (isCutOff ? Promise.reject(new TypeError('cut off')) : fetch(...values));
-  await using holder = connect({ endpoints: nodes.endpoints, ttl: '2m', deadline: '5s', fetch: flaky });
+  await using holder = connect({ endpoints: nodes.endpoints, ttl: '2m', deadline: '5s', fetch: flaky, barriers: [] });
   for (const driver of ['kysely/pg', 'drizzle/postgres']) {
     const [db, row] = [await opened(t, driver, promoted.url()), subject()];
     // The fence that would refuse the old grant is raised only on the old primary, so the promoted server lacks it.

@@ -10,8 +10,8 @@ import postgres from 'postgres';
 import { connect } from 'epochd';
 import pg from 'pg';
 
-const client = connect();
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL });
+const client = connect({ barriers: [pool] });
 
 await client.withGrant('reports/note', { wait: '30s' }, async (g) => {
   const body = `written at epoch ${g.epoch}`; // the slow work goes here
@@ -28,7 +28,7 @@ const db = drizzle(pool);
 const report = pgTable('report', { id: text(), body: text() });
 const id = 'note';
 
-await client.withGrant(`reports/${id}`, { wait: '30s', barriers: [pool] }, async (g) => {
+await client.withGrant(`reports/${id}`, { wait: '30s' }, async (g) => {
   await g.transaction(sql, (tx) => tx`UPDATE report SET body = 'by postgres.js' WHERE id = ${id}`);
   await g.transaction(kysely, (tx) =>
     tx.updateTable('report').set({ body: 'by Kysely' }).where('id', '=', id).execute(),

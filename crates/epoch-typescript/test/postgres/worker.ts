@@ -7,7 +7,7 @@ import { open } from './drivers.js';
 
 const [driver = '', id = '', name = '', ttl = '', pause] = process.argv.slice(2);
 const db = await open(driver, process.env.DATABASE_URL ?? '');
-const client = connect({ holder: name, ttl });
+const client = connect({ holder: name, ttl, barriers: [] });
 const stopAt = (place: string) => place === pause && process.kill(process.pid, 'SIGSTOP');
 const insert = (tx: unknown, step: number) => db.run(tx, `INSERT INTO report VALUES ('${id}', '${name}${step}')`);
 

@@ -8,17 +8,10 @@ import type { TestContext } from 'node:test';
 /** What the proxy does with a request. A number is an HTTP status to answer with. */
 type Action = 'pass' | 'hang' | 'lose answer' | number;
 
-const UNKNOWN_ACQUIRE = {
-  reason: 'INVALID_ARGUMENT',
-  field: 'acquire',
-  detail: 'acquire: unknown field `acquire`, expected one of `holder`, `ttl`, `open_id`, `openId`',
-};
-
 export class Proxy {
   endpoint = '';
-  /** If true, the proxy acts as a node that lacks the batched routes and the `acquire` field of an open. */
+  /** If true, the proxy acts as a node that lacks the batched routes. */
   isOlder = false;
-  refusedAcquires = 0;
   rule: (path: string) => Action = () => 'pass';
   /** The address that replaces the leader's address in responses, so that clients do not bypass the proxy. */
   leader = '';
@@ -59,15 +52,7 @@ export class Proxy {
     if (typeof action === 'number' || action === 'hang') return;
     const pieces: Buffer[] = [];
     incoming.on('data', (piece: Buffer) => pieces.push(piece));
-    incoming.on('end', () => {
-      const body = Buffer.concat(pieces);
-      if (this.isOlder && body.includes('"acquire":')) {
-        this.refusedAcquires++;
-        outgoing.writeHead(400).end(JSON.stringify(UNKNOWN_ACQUIRE));
-      } else {
-        this.#forward(incoming, body, outgoing, action);
-      }
-    });
+    incoming.on('end', () => this.#forward(incoming, Buffer.concat(pieces), outgoing, action));
   }
 
   #forward({ url = '', method, headers }: IncomingMessage, body: Buffer, outgoing: ServerResponse, action: Action) {

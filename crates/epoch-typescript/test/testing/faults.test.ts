@@ -19,7 +19,8 @@ async function database(name: string) {
   const url = server.url('admin', name);
   const pool = new pg.Pool({ connectionString: url });
   const write = (g: Grant) => g.transaction(pool, { intent: 'once' }, (_, admission) => admission.replayed);
-  return { url, pool, write, isReplayed: () => client.withGrant('x', write), [Symbol.asyncDispose]: () => pool.end() };
+  const isReplayed = () => client.withGrant('x', { barriers: [pool] }, write);
+  return { url, pool, write, isReplayed, [Symbol.asyncDispose]: () => pool.end() };
 }
 
 test('an expiry looks like a real one, and a revoke does not', async () => {

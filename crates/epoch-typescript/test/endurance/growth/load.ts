@@ -24,7 +24,7 @@ export interface Load {
 
 /** Returns the sizes after each period, and prints them. */
 export async function runLoad(site: Site, guards: Guard[], load: Load): Promise<Sizes[]> {
-  const client = connect({ endpoints: site.nodes.endpoints, ttl: '1m' });
+  const client = connect({ endpoints: site.nodes.endpoints, ttl: '1m', barriers: [] });
   site.atEnd(() => client.close());
   const jobsPerPeriod = load.periodSeconds * load.jobsPerSecond;
   const countEffects = () => Promise.all(guards.map((guard) => guard.effects()));

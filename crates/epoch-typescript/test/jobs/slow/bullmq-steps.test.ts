@@ -19,7 +19,7 @@ for (const uniqueIds of [false, true]) {
         await job.moveToDelayed(Date.now(), token);
         throw new DelayedError();
       }
-      await client.withResumed(handle, (g) => g.putRecord('report', { intent: g.taskIntent() }));
+      await client.withResumed(handle, { step: 1 }, (g) => g.putRecord('report', { intent: g.taskIntent() }));
       return client.release(handle);
     };
     const job = await new Tenants(t).submit(0, fenceJobs(processor, { uniqueIds }));

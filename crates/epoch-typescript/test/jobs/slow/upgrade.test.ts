@@ -39,7 +39,7 @@ async function retryAfterTheWrite(system: JobSystem): Promise<void> {
 
 const REPLACING = {
   'from the earlier release': { a: old },
-  'from the earlier release, to uniqueIds': { a: old, b: unique },
+  'to the earlier release': { b: old },
   'from uniqueIds, to the earlier release': { a: unique, b: old },
   'from uniqueIds, to the default': { a: unique },
 };
@@ -53,8 +53,8 @@ for (const [name, workers] of Object.entries(REPLACING)) {
   });
 }
 
-test('a retry on the earlier release', async (all) => {
-  const system = await bullmq('stall', { b: old });
+test('a retry from the default, to uniqueIds', async (all) => {
+  const system = await bullmq('stall', { b: unique });
   await all.test('has one effect', () => retryAfterTheWrite(system));
   await all.test('does not get the scope beside a stuck attempt', async () => {
     const { effects } = await deliverTwice(system);
