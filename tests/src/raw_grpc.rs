@@ -80,6 +80,7 @@ requests! {
     "EpochService.Get" => GetRequest;
     "EpochService.List" => ListRequest;
     "EpochService.Watch" => WatchRequest;
+    "StepService.Resume" => ResumeRequest;
     "RecordListService.List" => ListRecordsRequest;
     "RecordService.Put" => PutRecordRequest;
     "RecordService.Get" => GetRecordRequest;

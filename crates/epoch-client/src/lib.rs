@@ -204,18 +204,20 @@
 //! # Hold a grant across steps
 //!
 //! One step takes the grant and [detaches](Grant::detach) it. Later steps, in any process, resume
-//! it by its [`GrantHandle`], and the last step releases it. Nothing renews the grant between
-//! steps, so its TTL is the longest pause.
+//! it by its [`GrantHandle`], and the last step releases it. Each [`Step`] gets a new epoch, which
+//! fences the steps before it. Nothing renews the grant between steps, so its TTL is the longest
+//! pause.
 //!
 //! ```no_run
-//! use epoch_client::{Client, Grant, GrantHandle};
+//! use epoch_client::{Client, Grant, GrantHandle, Step, StepNumber};
 //!
 //! # async fn example(client: Client, grant: Grant) -> Result<(), Box<dyn std::error::Error>> {
 //! let stored: String = grant.detach().await?.to_string();
 //!
 //! // A later step. If the grant is lost, this fails: it never acquires again.
 //! let handle: GrantHandle = stored.parse()?;
-//! let grant = client.resume_grant(&handle).await?;
+//! let grant = client.resume_step(&handle, Step::new(StepNumber::new(1)?)).await?;
+//! raise_barrier(&grant.certificate()).await;
 //! write_report(&grant.certificate()).await;
 //! grant.detach().await?;
 //!
@@ -223,6 +225,7 @@
 //! client.release_grant(&handle).await?;
 //! # Ok(())
 //! # }
+//! # async fn raise_barrier(certificate: &str) {}
 //! # async fn write_report(certificate: &str) {}
 //! ```
 //!
@@ -447,7 +450,7 @@ pub use gateway::{GatewayLayer, GatewayService};
 pub use loss::{GrantLoss, Loss};
 pub use session::{
     Acquire, Grant, NewSession, OpenOptions, PendingGrant, Record, RecordDeleted, RecordOptions,
-    RecordWritten, Session,
+    RecordWritten, Session, Step,
 };
 pub use session_state::holding::{Holding, Waiting};
 #[doc(hidden)]
@@ -462,6 +465,6 @@ pub use watch::{Watch, Watched};
 pub use epoch_core::{
     AttemptNumber, Certificate, Cursor, Epoch, GrantHandle, GrantHandleError, Holder, HolderKey,
     Incarnation, IntentId, OpenId, Pin, Position, Reason, Receipt, RequestId, Scope, SessionHash,
-    SessionId, Task, TaskAttempt, Thumbprint, VerifyError,
+    SessionId, StepNumber, Task, TaskAttempt, Thumbprint, VerifyError,
 };
 pub use epoch_proto::v1;

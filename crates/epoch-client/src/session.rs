@@ -8,7 +8,7 @@
 //! | Steps that need no handle | `give_back.rs`, `holdings.rs`, `refresh.rs`, `signers.rs`, `request_id.rs` |
 //! | The keepalive task | `keepalive.rs`, `keepalive_thread.rs` |
 //! | The user's handles | `handle.rs`, `grant.rs` |
-//! | What users do with them | `open.rs`, `acquire.rs`, `hold.rs`, `request_guard.rs`, `transfer.rs`, `steps.rs`, `record.rs`, `shutdown.rs` |
+//! | What users do with them | `open.rs`, `acquire.rs`, `hold.rs`, `request_guard.rs`, `transfer.rs`, `steps.rs`, `resume.rs`, `record.rs`, `shutdown.rs` |
 
 mod acquire;
 mod give_back;
@@ -23,6 +23,7 @@ mod record;
 mod refresh;
 mod request_guard;
 mod request_id;
+mod resume;
 mod shutdown;
 mod signers;
 mod steps;
@@ -34,3 +35,4 @@ pub use self::handle::Session;
 pub use self::hold::{NewSession, PendingGrant};
 pub use self::open::OpenOptions;
 pub use self::record::{Record, RecordDeleted, RecordOptions, RecordWritten};
+pub use self::resume::Step;

@@ -15,3 +15,4 @@ mod listing;
 pub(crate) mod open_sessions;
 pub(crate) mod registry;
 pub(crate) mod session;
+pub(crate) mod step;

@@ -16,8 +16,6 @@ pub(crate) enum WireError {
     NoPosition,
     #[error("it has no TTL")]
     NoTtl,
-    #[error("its certificate cannot be read")]
-    NoClaims,
     #[error("it is for another scope or session")]
     OtherGrant,
     #[error("the number of grants is wrong")]

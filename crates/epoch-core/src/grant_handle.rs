@@ -108,7 +108,14 @@ impl GrantHandle {
         &self.scope
     }
 
-    /// The epoch.
+    /// The id of the run that holds this grant. It is the same in all steps, no other run has it,
+    /// and it is no secret.
+    #[must_use]
+    pub fn run_id(&self) -> String {
+        format!("{}.{}", self.session_id.hash(), self.epoch)
+    }
+
+    /// The run's first epoch. Its steps get higher ones.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.epoch

@@ -133,6 +133,12 @@ number!(
     AttemptNumber,
     "attempt"
 );
+number!(
+    /// A step's position in its run, from 1 to 2^53 - 1. A later step has a higher number, but not
+    /// necessarily the next one.
+    StepNumber,
+    "step"
+);
 
 /// The id of a voter or learner, from 1. Ids are never reused.
 pub type NodeId = u64;

@@ -184,7 +184,7 @@ pub use grants_digest::GrantsDigest;
 pub use holder_key::HolderKey;
 pub use id::{
     AttemptNumber, ClusterId, Cursor, EPOCH_EXCLUSIVE_MAX, Epoch, IdError, Incarnation, NodeId,
-    OpenId, Position, RequestId, is_placeholder,
+    OpenId, Position, RequestId, StepNumber, is_placeholder,
 };
 pub use intent::{Intent, IntentRecord, PayloadDigest};
 pub use jws::{JwsError, PARTS_MAX, Signature, TextKind, compose};

@@ -107,6 +107,8 @@ bugs! {
     /// The leader ignores the request ids of record writes, so a duplicate is detected only if it
     /// has an intent.
     RecordWritesUnordered,
+    /// A later step of a run shares the epoch of the steps before it.
+    StepsShareEpoch,
     /// A gateway replays an intent even if the new call is for another upstream, or on behalf of
     /// another party.
     ReplayForAnyone,

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Endpoint, OpenOptions, Options, Tls, Token};
-use epoch_core::{Holder, Pins, error_chain, trimmed};
+use epoch_core::{Epoch, Holder, Pins, error_chain, trimmed};
 use futures::FutureExt as _;
 use pyo3::prelude::*;
 
@@ -16,10 +16,10 @@ use crate::holder::HolderName;
 use crate::lease::{LeaseRequest, NativeLease, Tickets};
 use crate::per_process::PerProcess;
 use crate::runtime::{NativeRuntime, Ticket};
-use crate::steps::Reissue;
+use crate::steps::StepArguments;
 use crate::sync::lock;
 use crate::trust::ClientTrust;
-use crate::{attempt, steps};
+use crate::{attempt, lease, steps};
 
 /// The mark of the trusted chain, and the reason if a newer chain was refused.
 type FollowedChain = (Option<u64>, Option<String>);
@@ -122,7 +122,7 @@ impl NativeClient {
         }))))
     }
 
-    /// Starts acquiring or resuming a grant for `lease`, and answers each of the tickets exactly once.
+    /// Starts acquiring a grant for `lease`, and answers each of the tickets exactly once.
     fn hold(
         &self,
         lease: &NativeLease,
@@ -135,9 +135,6 @@ impl NativeClient {
             _ => return Err(ErrorDetail::usage("give both task and attempt, or neither")),
         };
         let client = Arc::clone(self.0.get()?);
-        if let Some(handle) = &arguments.handle {
-            return lease.resume(client, steps::parse(handle)?, attempt, tickets);
-        }
         let mut open = OpenOptions::new(duration(arguments.ttl)?);
         open.stall_limit = arguments.stall_limit.map(duration).transpose()?;
         let request = LeaseRequest {
@@ -165,14 +162,28 @@ impl NativeClient {
         Ok(())
     }
 
-    /// Moves a detached grant to the next epoch, and answers the ticket with the new handle.
-    fn reissue(&self, handle: &str, acquire: Reissue, ticket: Ticket) -> Result<(), ErrorDetail> {
-        let handle = steps::parse(handle)?;
+    /// Starts resuming a grant for one step, and answers the tickets as `hold` does.
+    fn resume(
+        &self,
+        lease: &NativeLease,
+        handle: &str,
+        step: StepArguments,
+        tickets: Tickets,
+    ) -> Result<(), ErrorDetail> {
+        let client = Arc::clone(self.0.get()?);
+        lease.resume(client, steps::parse(handle)?, step.parse()?, tickets)
+    }
+
+    /// Answers the ticket once the lease has an epoch above `refused`, which a guard has refused.
+    /// Fails it if the grant is lost.
+    fn follow(&self, lease: &NativeLease, refused: u64, ticket: Ticket) -> Result<(), ErrorDetail> {
+        let refused = Epoch::new(refused).map_err(ErrorDetail::usage)?;
         let shared = Arc::clone(self.0.get()?);
+        let grant = lease.grant()?.clone();
         self.0.get()?.runtime.spawn(async move {
-            let reissued = steps::reissue(&shared.client, &handle, acquire).await;
-            let text = reissued.map(|handle| handle.to_string());
-            shared.mailbox.post(ticket, text);
+            let _told_by_check = grant.follow(refused).await;
+            let followed = lease::check(&grant).map(|()| String::new());
+            shared.mailbox.post(ticket, followed);
         });
         Ok(())
     }
@@ -287,5 +298,4 @@ struct GrantArguments {
     signatures: u32,
     task: Option<String>,
     attempt: Option<i128>,
-    handle: Option<String>,
 }

@@ -8,10 +8,8 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use epoch_client::{
-    Error, Grant, GrantHandle, GrantLoss, Loss, OpenOptions, PendingGrant, Scope, Session,
-};
-use epoch_core::{Holder, HolderKey, TaskAttempt};
+use epoch_client::{Error, Grant, GrantHandle, OpenOptions, PendingGrant, Scope, Session, Step};
+use epoch_core::{Holder, HolderKey, Reason, Task, TaskAttempt};
 use pyo3::prelude::*;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -51,8 +49,6 @@ pub(crate) struct NativeLease(PerProcess<(Arc<SharedNativeLease>, DropGuard)>);
 #[derive(Debug, Default)]
 struct SharedNativeLease {
     grant: OnceLock<Grant>,
-    /// The session of the attempt that has resumed the grant. Its loss ends this lease too.
-    step: OnceLock<Session>,
     key: Option<HolderKey>,
     ending: CancellationToken,
     /// What happens to an acquired grant when the lease ends. By default, it is released.
@@ -101,13 +97,15 @@ impl NativeLease {
     /// Raises if the grant is lost. Each call reads the clock, so it detects an expiry immediately
     /// after the process resumes from a SIGSTOP.
     fn check(&self) -> Result<(), ErrorDetail> {
-        let grant = self.grant()?;
-        // After the loss of one, this lease closes the other. So `Closed` is never the cause.
-        let step = self.state()?.step.get().and_then(Session::loss);
-        let step = step.filter(|loss| *loss != Loss::Closed);
-        step.map(GrantLoss::Session)
-            .or_else(|| grant.loss())
-            .map_or(Ok(()), |loss| Err(ErrorDetail::lost(grant, loss)))
+        check(self.grant()?)
+    }
+
+    fn run_id(&self) -> Result<String, ErrorDetail> {
+        Ok(self.grant()?.run_id())
+    }
+
+    fn task(&self) -> Result<Option<&str>, ErrorDetail> {
+        Ok(self.grant()?.task().map(Task::as_str))
     }
 
     fn progress(&self) -> Result<(), ErrorDetail> {
@@ -187,7 +185,7 @@ impl NativeLease {
             }
             let result = match (session, state.grant.get().zip(state.fate.get())) {
                 (_, Some((grant, Fate::Detached))) => {
-                    steps::leave(grant, None).await;
+                    steps::leave(grant).await;
                     Ok("")
                 }
                 (_, Some((grant, Fate::LeftToExpire))) => {
@@ -208,25 +206,20 @@ impl NativeLease {
         &self,
         client: Arc<SharedNativeClient>,
         handle: GrantHandle,
-        attempt: Option<TaskAttempt>,
+        step: Step,
         Tickets(granted, lost, closed): Tickets,
     ) -> Result<(), ErrorDetail> {
         let state = Arc::clone(self.state()?);
         client.runtime.clone().spawn(async move {
-            let resuming = Box::pin(steps::resume(&client, &handle, attempt.as_ref()));
+            let resuming = Box::pin(steps::resume(&client.client, &handle, step));
             let resumed = state.ending.run_until_cancelled(resuming).await;
             match resumed.unwrap_or_else(|| Err(closed_during_wait())) {
-                Ok((grant, step)) => {
-                    let step = step.map(|session| state.step.get_or_init(|| session));
+                Ok(grant) => {
                     let grant = state.grant.get_or_init(|| grant);
                     client.mailbox.post(granted, Ok(String::new()));
-                    tokio::select! {
-                        () = state.ending.cancelled() => {}
-                        () = grant.lost() => {}
-                        () = step.unwrap_or(grant.session()).lost() => {}
-                    }
+                    state.ending.run_until_cancelled(grant.lost()).await;
                     client.mailbox.post(lost, Ok(String::new()));
-                    steps::leave(grant, step.cloned()).await;
+                    steps::leave(grant).await;
                 }
                 Err(error) => {
                     client.mailbox.post(granted, Err(error));
@@ -246,6 +239,17 @@ impl NativeLease {
         let grant = self.state()?.grant.get();
         grant.ok_or_else(|| ErrorDetail::usage("the scope is not granted yet"))
     }
+}
+
+/// Fails if the grant is lost.
+pub(crate) fn check(grant: &Grant) -> Result<(), ErrorDetail> {
+    let Some(loss) = grant.loss() else {
+        return Ok(());
+    };
+    Err(match grant.check() {
+        Err(error) if error.reason() == Some(Reason::AttemptReplaced) => error.into(),
+        Ok(()) | Err(_) => ErrorDetail::lost(grant, loss),
+    })
 }
 
 fn closed_during_wait() -> ErrorDetail {

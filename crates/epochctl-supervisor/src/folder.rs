@@ -122,6 +122,7 @@ impl RunFolder {
         let mut progress_time = None;
         let mut was_failing = false;
         loop {
+            let epoch = grant.epoch();
             let newest = RunFileValues::of(grant);
             let files = self.files.clone();
             // Write on another thread, so that a hanging file system cannot keep a command alive
@@ -146,7 +147,7 @@ impl RunFolder {
             let is_lost = grant.is_lost();
             tokio::select! {
                 () = sleep(Self::POLL_INTERVAL) => {}
-                () = grant.lost(), if !is_lost => {}
+                _moved_or_lost = grant.moved_above(epoch), if !is_lost => {}
             }
         }
     }

@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
-use epoch_client::{Grant, TaskAttempt};
+use epoch_client::Grant;
 use rustix::net::{Shutdown, shutdown};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -92,12 +92,11 @@ pub(crate) enum TreeEvent {
 }
 
 impl<'a> ProcessTree<'a> {
-    /// Starts the command for a grant, as this `attempt` of a task. `grace` is its time between TERM
-    /// and KILL if this process dies.
+    /// Starts the command for a grant. `grace` is its time between TERM and KILL if this process
+    /// dies.
     pub async fn start(
         command: &[OsString],
         grant: &'a Grant,
-        attempt: Option<&TaskAttempt>,
         folder: &RunFolder,
         grace: Duration,
     ) -> Result<Self, StartError> {
@@ -116,7 +115,7 @@ impl<'a> ProcessTree<'a> {
         // A shell that ends with `exec epochctl run` leaves its children to this process.
         let strangers = is_subreaper.then(|| platform::children(getpid()));
         let mut child_signals = unix::signal(SignalKind::child()).map_err(StartError::Watchdog)?;
-        let started = start_watchdog(&assignment, grant, attempt, files).await;
+        let started = start_watchdog(&assignment, grant, files).await;
         let (watchdog, mut link) = started.map_err(StartError::Watchdog)?;
         let first = loop {
             tokio::select! {
@@ -301,7 +300,6 @@ impl Drop for ProcessTree<'_> {
 async fn start_watchdog(
     assignment: &Assignment,
     grant: &Grant,
-    attempt: Option<&TaskAttempt>,
     files: &RunFiles,
 ) -> io::Result<(Pid, Link)> {
     let (socket, watchdogs_socket) = std::os::unix::net::UnixStream::pair()?;
@@ -312,16 +310,25 @@ async fn start_watchdog(
         false => link::send_file(&socket, io::stdin().as_fd())?,
     }
     let mut command = watchdog::command(watchdogs_socket);
-    if let Some(attempt) = attempt {
-        let intent = attempt.task.intent("").map_err(io::Error::other)?;
+    if let Some(task) = grant.task() {
+        let intent = task.intent("").map_err(io::Error::other)?;
+        // Remove what an enclosing `run` has set for its own task.
         command
-            .env("EPOCH_TASK", attempt.task.as_str())
-            .env("EPOCH_ATTEMPT", attempt.number.to_string())
+            .env_remove("EPOCH_ATTEMPT")
+            .env_remove("EPOCH_STEP")
+            .env("EPOCH_TASK", task.as_str())
             .env("EPOCH_TASK_INTENT", intent.as_str());
+    }
+    if let Some(attempt) = grant.attempt() {
+        command.env("EPOCH_ATTEMPT", attempt.to_string());
+    }
+    if let Some(step) = grant.step() {
+        command.env("EPOCH_STEP", step.to_string());
     }
     let watchdog = command
         .env("EPOCH", grant.epoch().to_string())
         .env("EPOCH_SCOPE", grant.scope().as_str())
+        .env("EPOCH_RUN_ID", grant.run_id())
         .env("EPOCH_CERT_FILE", &files.certificate)
         .env("EPOCH_BUNDLE_FILE", &files.bundles)
         .env(LEASE_VARIABLE, &files.lease)

@@ -160,8 +160,19 @@ impl From<CommandError> for ApiError {
                 .with_detail("forgotten", forgotten)
                 .with_detail("highest", highest);
         }
-        let error = Self::new(refusal.reason(), refusal);
-        if let CommandError::AttemptReplaced { highest } = refusal {
+        let error = match refusal {
+            CommandError::StepOver | CommandError::StepRetried { .. } => {
+                let next_step = "stop, and leave the work to it; each step needs a higher position \
+                                 than the steps before it";
+                Self::verbatim(refusal.reason(), format!("{refusal}; {next_step}"))
+            }
+            _ => Self::new(refusal.reason(), refusal),
+        };
+        if let CommandError::AttemptReplaced { highest }
+        | CommandError::StepRetried {
+            highest: Some(highest),
+        } = refusal
+        {
             return error.with_detail("attempt", highest);
         }
         match refusal.epoch() {

@@ -18,6 +18,7 @@ pub(crate) mod permissions;
 pub(crate) mod records;
 pub(crate) mod rollback;
 pub(crate) mod sessions;
+pub(crate) mod steps;
 pub(crate) mod tasks;
 pub(crate) mod trust;
 pub(crate) mod watches;

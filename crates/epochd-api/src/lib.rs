@@ -19,7 +19,7 @@
 //! | | `openapi.rs`, `openapi/` | The OpenAPI document, from that table and the proto with its comments. |
 //! | Workers' calls | `handlers/acquire.rs`, `handlers/grants.rs`, `handlers/certify.rs` | Acquiring and waiting; releasing, transferring, revoking and reading grants; signing certificates. |
 //! | | `handlers/sessions.rs`, `handlers/keepalives.rs` | Opening, closing and reading sessions; renewing their leases. |
-//! | | `handlers/tasks.rs` | What an attempt adds to an open; reading and clearing a task. |
+//! | | `handlers/tasks.rs`, `handlers/steps.rs` | What an attempt adds to an open; reading and clearing a task; resuming a run's grant. |
 //! | | `handlers/losses.rs`, `handlers/notified.rs` | The loss streams over HTTP; who gets a keepalive stream's notices. |
 //! | | `handlers/records.rs`, `handlers/watches.rs`, `handlers/history.rs` | Records; watches; the history of grants. |
 //! | | `handlers/first_acquire.rs` | The acquire that an Open can carry. |

@@ -146,6 +146,11 @@ rpcs! {
             => watch_stream, Verb(Read), GET "/v1/watch" watch;
     }
 
+    StepService {
+        RESUME "Resume" unary(ResumeRequest)
+            => resume, Verb(Acquire), POST "/v1/resume" body;
+    }
+
     RecordService {
         GET_RECORD "Get" unary(GetRecordRequest)
             => get_record, Verb(Read), GET "/v1/record" query;

@@ -78,9 +78,10 @@ pub fn apply(
 }
 
 /// Removes the rows that replicated time has made obsolete. These are the rows of free scopes, of
-/// tasks, of recent Open requests and of records that have ended.
+/// tasks, of recent Open requests, and of records and intents that have ended.
 fn forget_old_rows(state: &mut State, most: usize) {
     state.forget_records(most);
+    state.forget_older_intents(most);
     state.forget_old_tasks(most);
     state.forget_old_opens(most);
     for _ in 0..most {

@@ -36,8 +36,11 @@ impl Format {
     /// record's lifetime ends while its scope is held, a reissue of that grant keeps the record
     /// too. Each principal has [a limit on its retried tasks](crate::State::task_limit).
     pub const FIFTH: Self = Self(5);
+    /// In format 6, a run's steps [resume](crate::commands::Resume) its grant under new epochs. A
+    /// record keeps each named intent for its whole lifetime, however many writes follow.
+    pub const SIXTH: Self = Self(6);
     /// The highest format that this version reads.
-    pub const NEWEST: Self = Self::FIFTH;
+    pub const NEWEST: Self = Self::SIXTH;
     /// The format after the newest. It exists only for drills, to show that a cluster can be
     /// raised. It adds [`Limits::drill`](crate::Limits::drill), in commands and in rows.
     pub const DRILL: Self = Self(Self::NEWEST.0 + 1);

@@ -5,7 +5,7 @@
 //! | Subject | File | Holds |
 //! | --- | --- | --- |
 //! | The schema | `lib.rs` | The lists of all kinds of rows and commands. |
-//! | | `rows/` | One file for each kind of row: its type, bounds, stored form, key, hash, indexes and load checks. `rows/spent.rs` has the used request ids. |
+//! | | `rows/` | One file for each kind of row: its type, bounds, stored form, key, hash, indexes and load checks. `rows/spent.rs` has the used request ids, and `rows/step.rs` the running steps of each run. |
 //! | | `rows/record/expiry.rs`, `rows/record/order.rs`, `rows/record/room.rs` | When records and their intents end; the order of a grant's writes; the room that each principal has for them. |
 //! | | `commands/` | One file for each kind of command: its type, stored form and effect. |
 //! | | `terms.rs`, `attempt.rs` | The bounds of TTL, wait, lock delay and metadata; a session's task and attempt. |
@@ -96,6 +96,7 @@ mod rows {
     pub(crate) mod limits;
     pub(crate) mod node;
     pub(crate) mod offer;
+    pub(crate) mod older_intent;
     pub(crate) mod permission;
     pub(crate) mod recent_open;
     pub(crate) mod record;
@@ -105,6 +106,7 @@ mod rows {
     pub(crate) mod session;
     pub(crate) mod spent;
     pub(crate) mod statement;
+    pub(crate) mod step;
     pub(crate) mod task;
     pub(crate) mod token;
     pub(crate) mod wait;
@@ -135,6 +137,8 @@ table::tables! {
     history: History(history::HistoryRow),
     tasks: Task(task::TaskRow),
     recent_opens: RecentOpen(recent_open::RecentOpenRow),
+    steps: Step(step::StepRow),
+    older_intents: OlderIntent(older_intent::OlderIntentRow),
 }
 
 /// The commands. Each value is already checked for form; [`apply`] checks it against the state.
@@ -162,6 +166,7 @@ pub mod commands {
     mod release;
     mod remove_identity_rule;
     mod remove_token;
+    mod resume;
     mod retire_key;
     mod revoke;
     mod revoke_permission;
@@ -182,7 +187,7 @@ pub mod commands {
         transfer::Transfer, transfer_leader::TransferLeader, write_record::WriteRecord,
         put_identity_rule::PutIdentityRule, put_issuer_keys::PutIssuerKeys,
         remove_identity_rule::RemoveIdentityRule, begin_history::BeginHistory, sweep::Sweep,
-        clear_task::ClearTask, open_and_acquire::OpenAndAcquire,
+        clear_task::ClearTask, open_and_acquire::OpenAndAcquire, resume::Resume,
     }
 }
 

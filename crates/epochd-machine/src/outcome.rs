@@ -5,7 +5,7 @@ use epoch_core::{
     SessionId,
 };
 
-use crate::{Format, GrantTerms, QUEUE_MAX, StateEvent, TASK_SESSIONS_MAX, Ttl};
+use crate::{Format, GrantTerms, QUEUE_MAX, STEPS_MAX, StateEvent, TASK_SESSIONS_MAX, Ttl};
 
 pub(crate) type CommandResult = Result<Outcome, CommandError>;
 
@@ -84,6 +84,13 @@ pub enum Outcome {
         /// The grant.
         grant: IssuedGrant,
         /// False if this request id already had the grant.
+        new: bool,
+    },
+    /// A step's attempt has begun. A retry of its resume gets [`Self::Granted`] instead.
+    Resumed {
+        /// The run's grant.
+        grant: IssuedGrant,
+        /// False if the step shares the epoch of the steps beside it.
         new: bool,
     },
     /// The acquire waits in the scope's queue.
@@ -189,6 +196,23 @@ pub enum CommandError {
         /// The task's highest attempt.
         highest: AttemptNumber,
     },
+    /// A later step of the run has begun, or the run has given this step up.
+    #[error("this step is over: a later step of its run has begun, or the run has given it up")]
+    StepOver,
+    /// Another attempt of the step has begun.
+    #[error("a later attempt of this step has begun")]
+    StepRetried {
+        /// That attempt's number, if it is higher.
+        highest: Option<AttemptNumber>,
+    },
+    /// The run has as many steps side by side as it may.
+    #[error("the run has {STEPS_MAX} steps from its highest beside_from on; name a higher one")]
+    StepLimit,
+    /// The run's session holds other scopes too.
+    #[error(
+        "the session holds other scopes; take a grant that spans steps in a session of its own"
+    )]
+    SessionShared,
     /// The task has as many sessions as it may.
     #[error(
         "this attempt has {TASK_SESSIONS_MAX} sessions already; let its grants share a session"
@@ -450,7 +474,10 @@ impl CommandError {
     pub fn reason(&self) -> Reason {
         match self {
             Self::SessionExpired => Reason::SessionExpired,
-            Self::AttemptReplaced { .. } => Reason::AttemptReplaced,
+            Self::AttemptReplaced { .. } | Self::StepOver | Self::StepRetried { .. } => {
+                Reason::AttemptReplaced
+            }
+            Self::StepLimit | Self::SessionShared => Reason::InvalidArgument,
             Self::ReplacementLimit => Reason::Overloaded,
             Self::ScopeHeld { .. } => Reason::ScopeHeld,
             Self::AlreadyHeld { .. } => Reason::AlreadyHeld,

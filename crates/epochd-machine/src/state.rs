@@ -115,7 +115,7 @@ impl State {
             spent,
             waits,
             records,
-            record_bytes: rows.records.index.total.bytes,
+            record_bytes: self.total_record_usage().bytes,
             admin: rows.count() - (sessions + scopes + spent + waits + records),
         }
     }

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::fmt::Display;
 use std::num::NonZeroU64;
 
-use epoch_core::{Epoch, Holder, KeyId, OpenId, Principal, RequestId, Scope};
+use epoch_core::{Epoch, Holder, KeyId, OpenId, Principal, RequestId, Scope, StepNumber};
 use uuid::Uuid;
 
 use crate::{Format, Unreadable};
@@ -171,6 +171,7 @@ stored_value!(u32 as u32, |n| *n, |n| valid(n));
 stored_value!(u64 as u64, |n| *n, |n| valid(n));
 stored_value!(Option<NonZeroU64> as u64, |n| n.map_or(0, NonZeroU64::get), |n| valid(NonZeroU64::new(n)));
 stored_value!(Epoch as u64, |epoch| epoch.get(), |n| Self::new(n));
+stored_value!(StepNumber as u64, |step| step.get(), |n| Self::new(n));
 stored_value!(RequestId as u64, |id| id.get(), |n| Self::new(n));
 stored_value!(Option<RequestId> as u64, |id| id.map_or(0, RequestId::get), |n| (n != 0).then(|| RequestId::new(n)).transpose());
 stored_value!(Scope as String, |name| name.as_str().into(), |text| {

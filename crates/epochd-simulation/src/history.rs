@@ -116,8 +116,8 @@ pub(crate) fn check(node: &Node, seen: &Recording, may_forget: bool) -> Result<u
 }
 
 /// Whether the cause of a grant's end fits what the worker did. `release` is `None` if the worker
-/// never got the grant. Workers never stall, transfer, reissue or revoke, and only the sessions of
-/// runs with steps are closed or replaced.
+/// never got the grant. Workers never stall, transfer or revoke, and only runs with steps have
+/// their grants reissued, or their sessions closed or replaced.
 fn fits(
     cause: Cause,
     release: Option<Release>,
@@ -134,7 +134,7 @@ fn fits(
         }
         Cause::Unclaimed => may_forget || release.is_none(),
         Cause::Closed => seen.steps.has_session(session) && release != Some(Release::NotSent),
-        Cause::Replaced => seen.steps.has_session(session),
+        Cause::Replaced | Cause::Reissued => seen.steps.has_session(session),
         Cause::Restore => true,
         _ => false,
     }

@@ -165,6 +165,7 @@ bugs! {
     late_attempt_accepted: LateAttemptAccepted, "opened a session after attempt", with_jobs();
     stuck_attempt_stays: StuckAttemptStays, "P7", with_jobs();
     replaced_run_is_resumed: StuckAttemptStays, "P7", with_steps();
+    steps_share_epoch: StepsShareEpoch, "is not fenced", with_steps();
     keepalive_of_a_step_ignored: KeepaliveIgnored, EARLY_LOSS, with_steps();
     equal_attempt_replaces: EqualAttemptReplaces, EARLY_LOSS, with_jobs();
 

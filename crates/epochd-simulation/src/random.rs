@@ -41,6 +41,7 @@ const RARE: &[&str] = &[
     "a grant that is resumed",
     "a resume that is refused",
     "a step that loses its grant",
+    "a step that follows to a new epoch",
     "a grant that is released by its handle",
     "service beside a lasting fault",
     "a lasting outage",

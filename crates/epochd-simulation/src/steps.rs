@@ -2,14 +2,16 @@
 //! grant and detaches it. Other processes resume it by its handle, write, and release it.
 //!
 //! Each run is an attempt of a task, and some runs replace the run before them. A step may begin
-//! beside the step before it, or after a pause of about one TTL.
+//! beside the step before it, or after a pause of about one TTL. It may be retried while it runs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_client::{Client, Error, ErrorKind, Grant, GrantHandle, OpenOptions};
-use epoch_core::{AttemptNumber, Holder, OpenId, Scope, SessionHash, SessionId, TaskAttempt};
+use epoch_client::{Client, Error, ErrorKind, Grant, GrantHandle, OpenOptions, Step};
+use epoch_core::{
+    AttemptNumber, Epoch, Holder, OpenId, Scope, SessionHash, SessionId, StepNumber, TaskAttempt,
+};
 use epoch_lab::{AnsweredGrant, AttemptGain, AttemptSuccess, KeepaliveAck, LoggedGrant};
 use epochd_consensus::clock;
 use epochd_machine::SessionKey;
@@ -26,14 +28,15 @@ use crate::constants::WORK_PREFIX;
 use crate::network::Network;
 use crate::recording::{self, Release};
 use crate::workers::{connect, record_acquired, record_release};
-use crate::writers::write_as_step;
+use crate::writers::write_through;
+use crate::writes::Writer;
 
 /// How many processes run the later steps.
 pub(crate) const STEP_WORKERS: u64 = 2;
 const SCOPES: u64 = 3;
 const STAGES_MAX: u8 = 3;
 /// The most steps of one stage, which run side by side.
-const SIBLINGS_MAX: u8 = 3;
+const SIBLINGS_MAX: u64 = 3;
 /// The longest time between the starts of two runs.
 const RUN_EVERY_MAX: Millis = 1_500;
 const SHORT_PAUSE_MAX: Millis = 200;
@@ -49,9 +52,38 @@ pub(crate) struct Steps {
     /// Each resume that succeeded, with its certificate.
     pub(crate) resumed: Vec<(AnsweredGrant, Arc<str>)>,
     sessions: BTreeMap<SessionKey, (TaskAttempt, SessionHash)>,
+    /// The first and the last epoch of each attempt that has begun, by run.
+    epochs: BTreeMap<SessionHash, Vec<(StepAttempt, [Epoch; 2])>>,
+}
+
+/// One attempt at a step.
+#[derive(Debug, Clone, Copy)]
+struct StepAttempt {
+    step: u64,
+    number: u64,
+    beside_from: u64,
+}
+
+impl StepAttempt {
+    fn ends(self, other: Self) -> bool {
+        other.step < self.beside_from || (other.step == self.step && other.number < self.number)
+    }
 }
 
 impl Steps {
+    /// Checks that a step's epochs are above all epochs of the attempts that it ends.
+    pub(crate) fn check_fencing(&self) -> Result<(), String> {
+        for run in self.epochs.values() {
+            for (later, [first, _]) in run {
+                let mut ended = run.iter().filter(|(earlier, _)| later.ends(*earlier));
+                if let Some((earlier, _)) = ended.find(|(_, [_, last])| last >= first) {
+                    return Err(format!("{earlier:?} is not fenced by {later:?}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Records that a node has applied the expiry of a session, which may be a run's.
     pub(crate) fn expired(&mut self, key: SessionKey, now: Millis) {
         if let Some((attempt, session)) = self.sessions.get(&key) {
@@ -74,9 +106,10 @@ struct Run {
 }
 
 /// An order to a step worker.
-pub(crate) struct Step {
+pub(crate) struct Order {
     run: Run,
-    is_release: bool,
+    /// `None` orders the release.
+    attempt: Option<StepAttempt>,
     /// Dropped when the step has ended.
     _running: oneshot::Sender<()>,
 }
@@ -86,13 +119,13 @@ struct Engine {
     network: Network,
     client: Client,
     ttl: Millis,
-    workers: Vec<mpsc::UnboundedSender<Step>>,
+    workers: Vec<mpsc::UnboundedSender<Order>>,
 }
 
 /// Starts runs until the time `until`.
 pub(crate) async fn start_runs(
     caller: Caller,
-    workers: Vec<mpsc::UnboundedSender<Step>>,
+    workers: Vec<mpsc::UnboundedSender<Order>>,
     ttl: Millis,
     until: Millis,
 ) {
@@ -131,17 +164,32 @@ impl Engine {
             return;
         };
         // The engine goes on after a failed step, so that lost grants are resumed too.
+        let mut next = 1;
         for _ in 0..fastrand::u8(1..=STAGES_MAX) {
             pause(match fastrand::u8(0..4) {
                 0 => fastrand::u64(self.ttl - AROUND_TTL..self.ttl + AROUND_TTL),
                 _ => fastrand::u64(0..SHORT_PAUSE_MAX),
             })
             .await;
-            let siblings = 0..fastrand::u8(1..=SIBLINGS_MAX);
-            join_all(siblings.map(|_| self.order(&run, false))).await;
+            let beside_from = next;
+            next += fastrand::u64(1..=SIBLINGS_MAX);
+            let attempts = (beside_from..next).flat_map(|step| {
+                let numbers = 1..=fastrand::choice([1, 1, 2]).unwrap();
+                numbers.map(move |number| StepAttempt {
+                    step,
+                    number,
+                    beside_from,
+                })
+            });
+            join_all(attempts.map(|attempt| self.order(&run, Some(attempt)))).await;
         }
         // A last step races with the release, as one does that the engine has given up.
-        join(self.order(&run, false), self.order(&run, true)).await;
+        let last = StepAttempt {
+            step: next,
+            number: 1,
+            beside_from: next,
+        };
+        join(self.order(&run, Some(last)), self.order(&run, None)).await;
     }
 
     async fn first_step(&self, scope: &Scope, attempt: TaskAttempt) -> Result<Run, Error> {
@@ -187,12 +235,12 @@ impl Engine {
     }
 
     /// Has some worker run a step, and waits for its end.
-    async fn order(&self, run: &Run, is_release: bool) {
+    async fn order(&self, run: &Run, attempt: Option<StepAttempt>) {
         pause(fastrand::u64(0..SHORT_PAUSE_MAX / 4)).await;
         let (running, ended) = oneshot::channel();
-        let step = Step {
+        let step = Order {
             run: run.clone(),
-            is_release,
+            attempt,
             _running: running,
         };
         let worker = fastrand::choice(&self.workers).unwrap();
@@ -202,15 +250,15 @@ impl Engine {
 }
 
 /// Runs the steps that the engine orders, all in one client.
-pub(crate) async fn work(caller: Caller, mut orders: mpsc::UnboundedReceiver<Step>) {
+pub(crate) async fn work(caller: Caller, mut orders: mpsc::UnboundedReceiver<Order>) {
     let client = connect(&caller);
     while let Some(step) = orders.recv().await {
         let network = caller.network.clone();
         let client = client.clone();
         tokio::spawn(async move {
-            match step.is_release {
-                true => release(&client, &step.run).await,
-                false => Box::pin(resume(&network, &client, &step.run)).await,
+            match step.attempt {
+                None => release(&client, &step.run).await,
+                Some(attempt) => Box::pin(resume(&network, &client, &step.run, attempt)).await,
             }
             drop(step);
         });
@@ -225,10 +273,16 @@ async fn release(client: &Client, run: &Run) {
     }
 }
 
-async fn resume(network: &Network, client: &Client, run: &Run) {
+async fn resume(network: &Network, client: &Client, run: &Run, attempt: StepAttempt) {
     let handle: GrantHandle = run.handle.parse().unwrap();
     let sent = network.now();
-    let grant = match client.resume_grant(&handle).await {
+    let step = Step::new(StepNumber::new(attempt.step).unwrap())
+        .attempt(AttemptNumber::new(attempt.number).unwrap())
+        .beside_from(StepNumber::new(attempt.beside_from).unwrap());
+    // Like an acquire, a resume may yield one grant.
+    let key = (run.grant.session, run.grant.scope.clone());
+    recording::with(|recording| *recording.acquires.entry(key).or_default() += 1);
+    let grant = match client.resume_step(&handle, step).await {
         Ok(grant) => grant,
         Err(error) => {
             if matches!(error.kind(), ErrorKind::Refused(_)) {
@@ -240,15 +294,18 @@ async fn resume(network: &Network, client: &Client, run: &Run) {
     let renewal = AttemptGain::Renewal;
     record_success(network, &run.attempt, handle.session_id(), renewal, sent);
     assert_eq!(grant.incarnation(), run.grant.incarnation);
+    let epoch = grant.epoch();
     let answered = AnsweredGrant {
-        grant: run.grant.clone(),
+        grant: LoggedGrant {
+            epoch,
+            ..run.grant.clone()
+        },
         sent,
         returned: network.now(),
     };
     recording::with(|recording| {
         recording.reach("a grant that is resumed");
         assert_eq!(grant.holder(), &recording.holders[&run.grant.session]);
-        assert_eq!(grant.position(), recording.receipts[&run.grant].position);
         recording
             .steps
             .resumed
@@ -257,17 +314,24 @@ async fn resume(network: &Network, client: &Client, run: &Run) {
 
     let ttl = clock::ms(grant.session().ttl());
     let working = async {
-        write_as_step(&grant).await;
+        write_through(client, &grant, Writer::Step).await;
         // Some steps outlast the TTL, so that only their own keepalives keep the grant.
         let longest = fastrand::choice([0, SHORT_PAUSE_MAX, SHORT_PAUSE_MAX, 2 * ttl]).unwrap();
         pause(fastrand::u64(0..=longest)).await;
-        write_as_step(&grant).await;
+        write_through(client, &grant, Writer::Step).await;
     };
     tokio::select! {
         biased;
         () = record_leases(network, &grant) => {}
         () = working => {}
     }
+    recording::with(|recording| {
+        if grant.epoch() > epoch {
+            recording.reach("a step that follows to a new epoch");
+        }
+        let epochs = recording.steps.epochs.entry(run.grant.session).or_default();
+        epochs.push((attempt, [epoch, grant.epoch()]));
+    });
     // Dropping the grant must do the same as detaching it.
     if fastrand::bool() {
         drop(grant.detach().await);

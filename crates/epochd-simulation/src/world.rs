@@ -59,6 +59,7 @@ pub(crate) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<Recording, St
             recording.one_call.check()?;
             recording.attempts.check(scenario.work.ttl)?;
             recording.steps.attempts.check(scenario.steps_ttl())?;
+            recording.steps.check_fencing()?;
             recording.reached.extend(recording.attempts.reached());
         }
         let verifier = cluster::verifier(world.nodes.keys().copied(), &world.restored_keys);

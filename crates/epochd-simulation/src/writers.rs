@@ -26,8 +26,14 @@ pub(crate) async fn write_records(network: &Network, grant: &Grant, helper: &Cli
         }
         match fastrand::u8(0..12) {
             0 => drop(join_all([(); 3].map(|()| as_holder(grant))).await),
-            1 => drop(join(as_holder(grant), as_helper(grant, helper)).await),
-            2 => as_helper(grant, helper).await,
+            1 => drop(
+                join(
+                    as_holder(grant),
+                    write_through(helper, grant, Writer::Helper),
+                )
+                .await,
+            ),
+            2 => write_through(helper, grant, Writer::Helper).await,
             3 => {
                 let patience = Duration::from_millis(fastrand::u64(0..4));
                 let _abandoned = timeout(patience, as_holder(grant)).await;
@@ -53,15 +59,9 @@ async fn as_holder(grant: &Grant) {
     recorded(grant, Writer::Holder, effect, Box::pin(write(effect))).await;
 }
 
-/// Writes the record of a resumed grant once.
-pub(crate) async fn write_as_step(grant: &Grant) {
-    let number = fastrand::u64(..);
-    let put = grant.put_record(number.to_le_bytes(), RecordOptions::default());
-    let write = Box::pin(async { Ok(put.await?.revision) });
-    recorded(grant, Writer::Step, Effect::Put(number), write).await;
-}
-
-async fn as_helper(grant: &Grant, helper: &Client) {
+/// Writes the record once, under the epoch that the grant has now. `Grant::put_record` might follow
+/// a step to another epoch, and the recording would not know which.
+pub(crate) async fn write_through(helper: &Client, grant: &Grant, writer: Writer) {
     let number = fastrand::u64(..);
     let request = v1::PutRecordRequest {
         scope: grant.scope().to_string(),
@@ -71,7 +71,7 @@ async fn as_helper(grant: &Grant, helper: &Client) {
         ..v1::PutRecordRequest::default()
     };
     let write = Box::pin(async { Ok(helper.record_put(request).await?.revision) });
-    recorded(grant, Writer::Helper, Effect::Put(number), write).await;
+    recorded(grant, writer, Effect::Put(number), write).await;
 }
 
 async fn recorded(

@@ -119,6 +119,8 @@ def work(node):
     node("RecordService_Get", scope="7")
     node("RecordService_Delete", **held)
     node("EpochService_Get", scope="7")
+    resumed = node("StepService_Resume", {"given_up": [1]}, request_id=1, step=2, **held)
+    held["epoch"] = resumed["grant"]["epoch"]
     node("EpochService_Transfer", to=b["session"], **held)
     node("SessionService_KeepAlive", **of_b)
     node("SessionService_Get", **of_b)

@@ -7,9 +7,9 @@ use epoch_tests::load::Load;
 use epoch_tests::{eventually, procfs, wait};
 use serde_json::json;
 
-/// Makes a node act as a version that also reads format 6.
+/// Makes a node act as a version that also reads format 7.
 const NEXT_FORMAT: &str = "EPOCHD_NEXT_FORMAT";
-const TOO_OLD: &str = "this cluster is at format 6, this version reads 1 to 5: use a newer one";
+const TOO_OLD: &str = "this cluster is at format 7, this version reads 1 to 6: use a newer one";
 
 /// Raises a cluster from format 1 to the newest real format. The verb `metrics` needs format 3.
 async fn raise_to_newest(cluster: &Cluster) -> Result<()> {
@@ -23,18 +23,18 @@ async fn raise_to_newest(cluster: &Cluster) -> Result<()> {
     ];
     let refused = cluster.epochctl(&grant).await?.stderr;
     ensure!(refused.contains("version raise --to 3"), "{refused}");
-    let too_far = cluster.epochctl(&["version", "raise", "--to", "6"]).await?;
-    ensure!(too_far.stderr.contains("reads 1 to 5"), "{too_far:?}");
+    let too_far = cluster.epochctl(&["version", "raise", "--to", "7"]).await?;
+    ensure!(too_far.stderr.contains("reads 1 to 6"), "{too_far:?}");
     assert_eq!(cluster.leader_client().await?.cluster().await?["format"], 1);
-    let raise = ["version", "raise", "--to", "5"];
+    let raise = ["version", "raise", "--to", "6"];
     // Retry, because the leader refuses the raise until it has had a ping from every node.
-    eventually!(cluster.epochctl_ok(&raise).await?.contains("format 5"));
+    eventually!(cluster.epochctl_ok(&raise).await?.contains("format 6"));
     // Set-up scripts that raise a new cluster keep working.
     eventually!(
         cluster
             .epochctl_ok(&raise[..2])
             .await?
-            .contains("5 already")
+            .contains("6 already")
     );
     let (client, second) = (cluster.client(1)?, json!({"format": 2}));
     assert_eq!(
@@ -44,7 +44,7 @@ async fn raise_to_newest(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Writes a command and a row that format 6 extends, and restarts the node as the newer version.
+/// Writes a command and a row that format 7 extends, and restarts the node as the newer version.
 async fn set_limits_and_restart(cluster: &mut Cluster, id: u64, principal: &str) -> Result<()> {
     let limits = json!({"principal": format!("{principal}-{id}"), "limits": {"sessions": 7}});
     eventually!(
@@ -81,12 +81,12 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
         if id == 3 && cluster.leader().await? == id {
             cluster.change_leader(LeaderChange::Transfer).await?;
         }
-        let raise = ["version", "raise", "--to", "6"];
+        let raise = ["version", "raise", "--to", "7"];
         // Retry, because if the old node's last ping is late, the refusal calls it unreachable
         // instead of naming its formats.
         wait::until("the old node is named", async || {
             let refused = cluster.epochctl(&raise).await?.stderr;
-            let is_named = refused.contains(&format!("node {id} reads 1 to 5"));
+            let is_named = refused.contains(&format!("node {id} reads 1 to 6"));
             ensure!(refused.contains("NOT_READY") && is_named, "{refused}");
             Ok(())
         })
@@ -98,13 +98,13 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
         cluster
             .epochctl_ok(&["version", "raise"])
             .await?
-            .contains("format 6")
+            .contains("format 7")
     );
     for client in cluster.clients() {
-        eventually!(client.cluster().await?["format"] == 6);
+        eventually!(client.cluster().await?["format"] == 7);
     }
     set_limits_and_restart(&mut cluster, 1, "after").await?;
-    ensure!(cluster.epochctl_ok(&["version"]).await?.contains("1 to 6"));
+    ensure!(cluster.epochctl_ok(&["version"]).await?.contains("1 to 7"));
     let audit = cluster.client(1)?.get("/v1/audit", &[]).await?.ok()?;
     ensure!(
         array(&audit, "records")?
@@ -148,7 +148,7 @@ async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()
         // Wait until the node has really stopped: its threads keep running until one of them has
         // taken the signal.
         eventually!(procfs::is_stopped(cluster.pid(behind)?)?);
-        let raise = json!({"format": 6});
+        let raise = json!({"format": 7});
         let raised = cluster
             .client(leader)?
             .post("/v1/format/raise", &raise)
@@ -176,6 +176,6 @@ async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()
     }
     cluster.set_environment(behind, NEXT_FORMAT, "true")?;
     cluster.start_all().await?;
-    eventually!(cluster.client(behind)?.cluster().await?["format"] == 6);
+    eventually!(cluster.client(behind)?.cluster().await?["format"] == 7);
     cluster.unharmed()
 }

@@ -5,7 +5,7 @@ use std::env;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_client::GrantHandle;
+use epoch_client::{GrantHandle, Step};
 use epoch_guard::postgres::{PostgresGuard, Write};
 use epoch_tests::binaries::{binary, installed};
 use epoch_tests::cluster::Cluster;
@@ -41,7 +41,8 @@ async fn run_pytest(selection: &str) -> Result<()> {
 }
 
 async fn write_in_rust(cluster: &Cluster, url: &str, handle: &GrantHandle) -> Result<()> {
-    let grant = cluster.library_client()?.resume_grant(handle).await?;
+    let step = Step::new(2.try_into()?);
+    let grant = cluster.library_client()?.resume_step(handle, step).await?;
     let certificate = grant.certificate();
     let write = Write {
         scope: grant.scope(),

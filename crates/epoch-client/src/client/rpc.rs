@@ -121,6 +121,9 @@ unary_rpcs! {
     /// The call is refused while the task has sessions.
     clear_task(ClearTaskRequest) -> ClearTaskResponse = send(Once);
 
+    /// Begins a step under a run's grant. A repeat with the same request id is the same attempt.
+    resume(ResumeRequest) -> ResumeResponse = send(Repeatable);
+
     /// Acquires several scopes, all or none, without waiting. A repeat with the same request id is
     /// the same acquire.
     ///

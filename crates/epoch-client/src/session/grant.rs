@@ -4,10 +4,10 @@
 //! acquire or an adoption gets the existing one. With two handles, dropping one would release the
 //! scope while the other is still in use.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use epoch_core::{Epoch, Holder, Incarnation, Position, Scope};
+use epoch_core::{Epoch, Holder, Incarnation, Position, Reason, Scope, SessionId};
 use epoch_proto::v1;
 use tokio_util::sync::CancellationToken;
 
@@ -16,8 +16,9 @@ use super::{give_back, refresh};
 use crate::error::Error;
 use crate::loss::GrantLoss;
 use crate::session_state::certificate::CurrentCertificate;
-use crate::session_state::grant::{GrantIdentity, GrantOptions, SharedGrant};
+use crate::session_state::grant::{GrantIdentity, GrantKey, GrantOptions, SharedGrant};
 use crate::session_state::session::SessionFate;
+use crate::session_state::step::SharedStep;
 use crate::sync::spawn_cleanup;
 use crate::wire::{self, WireError};
 
@@ -40,6 +41,8 @@ struct GrantOwner {
     session: Session,
     shared: Arc<SharedGrant>,
     kept: AtomicBool,
+    /// Set if a step has resumed the grant. `shared` is then the step's first epoch.
+    step: OnceLock<Arc<SharedStep>>,
 }
 
 impl Grant {
@@ -50,15 +53,7 @@ impl Grant {
         options: &GrantOptions,
         granted: v1::Grant,
     ) -> Result<Self, Error> {
-        if granted.scope != scope.as_str() || granted.session_id != session.id().to_string() {
-            return Err(malformed_grant(WireError::OtherGrant));
-        }
-        let id = GrantIdentity {
-            scope: scope.clone(),
-            epoch: wire::epoch(granted.epoch).map_err(malformed_grant)?,
-            incarnation: wire::parse(&granted.incarnation).map_err(malformed_grant)?,
-            position: wire::position(granted.position).map_err(malformed_grant)?,
-        };
+        let id = identity(session.id(), scope, &granted)?;
         Ok(Self::new(session, id, options, granted.certificate))
     }
 
@@ -91,6 +86,7 @@ impl Grant {
             session: session.clone(),
             shared,
             kept: AtomicBool::new(false),
+            step: OnceLock::new(),
         });
         registry.insert(&handle.shared, Arc::<GrantOwner>::downgrade(&handle));
         drop(registry);
@@ -101,10 +97,10 @@ impl Grant {
     /// The scope.
     #[must_use]
     pub fn scope(&self) -> &Scope {
-        &self.shared().id.scope
+        &self.handle.shared.id.scope
     }
 
-    /// The epoch.
+    /// The epoch. In a [step](crate::Step), it rises if a step beside it is retried or given up.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.shared().id.epoch
@@ -148,7 +144,7 @@ impl Grant {
         // Check `loss` first: it reads the clock, and may see a lapse before the keepalive task
         // does.
         if self.loss().is_none() {
-            self.shared().lost.cancelled().await;
+            self.lost_token().cancelled().await;
         }
     }
 
@@ -156,7 +152,10 @@ impl Grant {
     /// then.
     #[must_use]
     pub fn lost_token(&self) -> CancellationToken {
-        self.shared().lost.clone()
+        match self.shared_step() {
+            Some(step) => step.lost.clone(),
+            None => self.handle.shared.lost.clone(),
+        }
     }
 
     /// Whether the grant is known to be lost.
@@ -169,8 +168,50 @@ impl Grant {
     /// [`Session::loss`].
     #[must_use]
     pub fn loss(&self) -> Option<GrantLoss> {
+        let may_follow = self
+            .shared_step()
+            .is_some_and(|step| !step.lost.is_cancelled());
         let own = self.shared().own_loss();
+        let own = own.filter(|loss| !may_follow || *loss != GrantLoss::Superseded);
         own.or_else(|| self.session().loss().map(GrantLoss::Session))
+    }
+
+    /// Fails if the grant is known to be lost. This makes no call.
+    ///
+    /// # Errors
+    /// `ATTEMPT_REPLACED` if a later attempt or step has replaced this [step](crate::Step).
+    /// Otherwise the error for the grant's [loss](Self::loss).
+    pub fn check(&self) -> Result<(), Error> {
+        let Some(loss) = self.loss() else {
+            return Ok(());
+        };
+        let replacement = self.shared_step().and_then(|step| step.replacement.get());
+        let replacement = replacement.cloned();
+        Err(replacement.unwrap_or_else(|| Error::grant_lost(self.scope(), loss)))
+    }
+
+    /// Waits until the grant has an epoch above `epoch`, which only a [step](crate::Step) can get.
+    ///
+    /// # Errors
+    /// Fails once the grant is lost, as [`check`](Self::check) does.
+    pub async fn moved_above(&self, epoch: Epoch) -> Result<(), Error> {
+        match self.shared_step() {
+            Some(step) if !self.is_lost() => step.moved_above(epoch).await,
+            Some(_) | None => self.lost().await,
+        }
+        self.check()
+    }
+
+    /// Call this when a resource has refused the epoch `refused` with `EPOCH_SUPERSEDED`. If it
+    /// succeeds, a step beside this [step](crate::Step) has taken a new epoch, which this grant now
+    /// has too: write again, with the new certificate.
+    ///
+    /// # Errors
+    /// In every other case the grant is lost, and this fails as [`check`](Self::check) does. The
+    /// cluster may not have ended the grant, so dropping it still releases it.
+    pub async fn follow(&self, refused: Epoch) -> Result<(), Error> {
+        self.superseded_at(refused);
+        self.moved_above(refused).await
     }
 
     /// Sets how many nodes sign future certificates. See
@@ -185,8 +226,10 @@ impl Grant {
     /// After `EPOCH_SUPERSEDED` the grant is lost. For a lost grant this fails without a call.
     pub async fn certify(&self) -> Result<Arc<str>, Error> {
         let session = self.session();
-        let call = refresh::certify(session.client(), session.shared(), self.shared());
-        self.call(call).await
+        self.call(|grant| async move {
+            refresh::certify(session.client(), session.shared(), &grant).await
+        })
+        .await
     }
 
     /// Gets a certificate that answers a guard's challenge: the certificate names the challenge as
@@ -198,10 +241,12 @@ impl Grant {
     /// The same errors as [`certify`](Self::certify).
     pub async fn answer(&self, challenge: &str) -> Result<String, Error> {
         let session = self.session();
-        let mut request = self.shared().certify_request(session.id().to_string());
-        request.audience.push(challenge.to_owned());
-        let response = self.call(session.client().certify(request)).await?;
-        Ok(response.certificate)
+        let certify = |grant: Arc<SharedGrant>| {
+            let mut request = grant.certify_request(session.id().to_string());
+            request.audience.push(challenge.to_owned());
+            session.client().certify(request)
+        };
+        Ok(self.call(certify).await?.certificate)
     }
 
     /// Releases the scope; the grant counts as lost in this process at once. Returns whether it was
@@ -228,27 +273,60 @@ impl Grant {
     /// Marks the grant as lost because a resource has refused it permanently. The cluster has not
     /// confirmed its end, so dropping the grant still releases it.
     pub(crate) fn superseded(&self) {
-        let session = self.session().shared();
-        let key = self.shared().key();
-        session.registry().give_up(&key, GrantLoss::Superseded);
+        self.superseded_at(self.epoch());
     }
 
-    pub(super) fn shared(&self) -> &Arc<SharedGrant> {
-        &self.handle.shared
+    fn superseded_at(&self, epoch: Epoch) {
+        let scope = self.scope().clone();
+        let mut registry = self.session().shared().registry();
+        registry.give_up(&GrantKey { scope, epoch }, GrantLoss::Superseded);
     }
 
-    /// Runs a call under this grant, unless the grant is lost, and stops it if the session is lost.
-    /// If the answer says that the grant is superseded, the grant is marked as lost.
-    pub(super) async fn call<T>(
-        &self,
-        call: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
-        if let Some(loss) = self.loss() {
-            return Err(Error::grant_lost(self.scope(), loss));
+    /// The state of the current epoch.
+    pub(super) fn shared(&self) -> Arc<SharedGrant> {
+        match self.shared_step() {
+            Some(step) => step.current(),
+            None => Arc::clone(&self.handle.shared),
         }
+    }
+
+    pub(super) fn shared_step(&self) -> Option<&Arc<SharedStep>> {
+        self.handle.step.get()
+    }
+
+    pub(super) fn set_step(&self, step: SharedStep) -> &Arc<SharedStep> {
+        self.handle.step.get_or_init(|| Arc::new(step))
+    }
+
+    /// Runs a call under this grant's epoch, unless the grant is lost, and stops it if the session
+    /// is lost. If the answer says that the epoch is superseded, the grant is marked as lost, or
+    /// its step follows to the new epoch and repeats the call.
+    pub(super) async fn call<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        call: impl Fn(Arc<SharedGrant>) -> F,
+    ) -> Result<T, Error> {
         let session = self.session();
-        let result = session.until_lost(call).await;
-        result.inspect_err(|error| session.shared().call_failed(&self.shared().key(), error))
+        loop {
+            self.check()?;
+            let grant = self.shared();
+            let key = grant.key();
+            let error = match session.until_lost(call(grant)).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            session.shared().call_failed(&key, &error);
+            if self.shared_step().is_none() || error.reason() != Some(Reason::EpochSuperseded) {
+                return Err(error);
+            }
+            let is_unknown = error.outcome_unknown();
+            let followed = self.moved_above(key.epoch).await;
+            followed.map_err(|loss| loss.with_outcome_unknown(is_unknown))?;
+            // Under the new epoch, the cluster would not recognise a repeat of an unanswered try.
+            if is_unknown {
+                let why = "a try got no answer before the step moved to a new epoch";
+                return Err(Error::unavailable(None, why.to_owned()).with_outcome_unknown(true));
+            }
+        }
     }
 
     /// Fails if the grant is lost, unless the cause is `own`: the loss that the calling method
@@ -279,6 +357,23 @@ impl Drop for GrantOwner {
             spawn_cleanup("a dropped grant was not released", release);
         }
     }
+}
+
+/// Parses a grant of `scope` to `session`.
+pub(super) fn identity(
+    session: SessionId,
+    scope: &Scope,
+    granted: &v1::Grant,
+) -> Result<GrantIdentity, Error> {
+    if granted.scope != scope.as_str() || granted.session_id != session.to_string() {
+        return Err(malformed_grant(WireError::OtherGrant));
+    }
+    Ok(GrantIdentity {
+        scope: scope.clone(),
+        epoch: wire::epoch(granted.epoch).map_err(malformed_grant)?,
+        incarnation: wire::parse(&granted.incarnation).map_err(malformed_grant)?,
+        position: wire::position(granted.position).map_err(malformed_grant)?,
+    })
 }
 
 /// Builds the error for a call that succeeded, and so took effect, but whose answer is unusable.

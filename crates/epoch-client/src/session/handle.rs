@@ -28,7 +28,7 @@ use crate::session_state::session::{SessionFate, SharedSession};
 /// The session lives as long as any clone of it or any of its grants. Dropping the last one closes
 /// it in the background, best effort; prefer [`Session::close`]. A session from
 /// [`Client::resume_session`] is left to expire instead, and so is that of a grant that was
-/// [detached](crate::Grant::detach) or [resumed](Client::resume_grant).
+/// [detached](crate::Grant::detach) or [resumed](Client::resume_step).
 #[derive(Debug, Clone)]
 pub struct Session {
     handle: Arc<SessionHandle>,
@@ -226,7 +226,7 @@ impl Session {
     /// process at once, but keeps its scopes in the cluster until it expires. So their
     /// [lock delays](crate::Acquire::lock_delay) apply, which a close would skip.
     ///
-    /// Other steps that have [resumed](Client::resume_grant) its grant are not affected.
+    /// Other steps that have [resumed](Client::resume_step) its grant are not affected.
     pub fn leave_to_expire(&self) {
         self.shared().set_fate(SessionFate::LeftToExpire);
         self.shared().lose(Loss::Closed);

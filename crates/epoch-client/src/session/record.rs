@@ -1,5 +1,6 @@
 //! Records: one small value for each scope, which only its current grant can write.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::{Epoch, IntentId, Scope};
@@ -8,6 +9,7 @@ use epoch_proto::{duration, v1};
 use super::grant::Grant;
 use crate::client::Client;
 use crate::error::Error;
+use crate::session_state::grant::SharedGrant;
 
 /// A scope's record. It outlives the grant that wrote it: the next holder reads it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,9 +41,8 @@ impl Client {
 pub struct RecordOptions {
     /// The revision that the record must be at, 0 for no record. `None` accepts any.
     pub expected_revision: Option<u64>,
-    /// Names this action, so that a repeat changes nothing. The cluster remembers the latest 16
-    /// intent ids of each scope, for 7 days. If this is `None`, the client generates an id, so the
-    /// retries of one call take effect only once.
+    /// Names this action, so that a repeat changes nothing. The cluster remembers the id for 7
+    /// days. If this is `None`, the retries of one call still take effect only once.
     pub intent_id: Option<IntentId>,
 }
 
@@ -107,7 +108,7 @@ impl Grant {
     ) -> Result<RecordWritten, Error> {
         let request = v1::PutRecordRequest {
             scope: self.scope().as_str().to_owned(),
-            epoch: self.epoch().get(),
+            epoch: 0,
             session_id: self.session().id().to_string(),
             value,
             ttl: ttl.map(|ttl| duration::from_ms(duration::ceil_ms(ttl))),
@@ -115,9 +116,13 @@ impl Grant {
             intent_id: options.intent_id.map(|id| id.as_str().to_owned()),
             request_id: None,
         };
-        let turn = &self.shared().write_turn;
-        let call = self.session().client().record_put_in_turn(turn, request);
-        let answer = self.call(call).await?;
+        let client = self.session().client();
+        let put = |grant: Arc<SharedGrant>| {
+            let mut request = request.clone();
+            request.epoch = grant.epoch().get();
+            async move { client.record_put_in_turn(&grant.write_turn, request).await }
+        };
+        let answer = self.call(put).await?;
         Ok(RecordWritten {
             revision: answer.revision,
             replayed: answer.replayed,
@@ -131,15 +136,23 @@ impl Grant {
     pub async fn delete_record(&self, options: RecordOptions) -> Result<RecordDeleted, Error> {
         let request = v1::DeleteRecordRequest {
             scope: self.scope().as_str().to_owned(),
-            epoch: self.epoch().get(),
+            epoch: 0,
             session_id: self.session().id().to_string(),
             expected_revision: options.expected_revision,
             intent_id: options.intent_id.map(|id| id.as_str().to_owned()),
             request_id: None,
         };
-        let turn = &self.shared().write_turn;
-        let call = self.session().client().record_delete_in_turn(turn, request);
-        let answer = self.call(call).await?;
+        let client = self.session().client();
+        let delete = |grant: Arc<SharedGrant>| {
+            let mut request = request.clone();
+            request.epoch = grant.epoch().get();
+            async move {
+                client
+                    .record_delete_in_turn(&grant.write_turn, request)
+                    .await
+            }
+        };
+        let answer = self.call(delete).await?;
         Ok(RecordDeleted {
             revision: answer.revision,
             deleted: answer.deleted,

@@ -18,7 +18,7 @@ impl Client {
     /// deadline. It also waits for the [closes in the background](Client::finish_closes), and
     /// reports their failure.
     ///
-    /// A grant that was [detached](crate::Grant::detach) or [resumed](Client::resume_grant) stays
+    /// A grant that was [detached](crate::Grant::detach) or [resumed](Client::resume_step) stays
     /// held. It gets one last keepalive, and counts as lost in this process.
     ///
     /// Afterwards [`Client::open_session`] fails with

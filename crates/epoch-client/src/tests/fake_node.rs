@@ -26,6 +26,7 @@ use crate::v1::cluster_service_server::ClusterServiceServer;
 use crate::v1::epoch_service_server::EpochServiceServer;
 use crate::v1::record_service_server::RecordServiceServer;
 use crate::v1::session_service_server::SessionServiceServer;
+use crate::v1::step_service_server::StepServiceServer;
 use crate::v1::task_service_server::TaskServiceServer;
 use crate::v1::trust_service_server::TrustServiceServer;
 
@@ -202,6 +203,7 @@ impl FakeNode {
             .add_service(ClusterServiceServer::new(self.clone()))
             .add_service(TrustServiceServer::new(self.clone()))
             .add_service(BatchServiceServer::new(self.clone()))
+            .add_service(StepServiceServer::new(self.clone()))
             .add_service(TaskServiceServer::new(self.clone()))
             .add_service(FakeHealth(self.clone()))
     }

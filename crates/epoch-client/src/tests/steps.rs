@@ -1,33 +1,20 @@
 //! A grant that spans steps: detach, resume and release.
 
 use super::*;
+use crate::v1::{PutRecordRequest, ResumeRequest};
 
 const SESSION_ID: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11.7.0";
 const CLOSED: Option<GrantLoss> = Some(GrantLoss::Session(Loss::Closed));
-
-/// An unsigned certificate of the scope `s`, with all the claims of a real one.
-fn certificate_at(epoch: u64) -> String {
-    let id = "018f4d1c-0000-7000-8000-00000000000a";
-    let claims = serde_json::json!({
-        "iss": format!("epochd:{id}"), "sub": "first-step", "iat": 0, "exp": 43_200, "jti": "j",
-        "fence": {
-            "scope": "s", "incarnation": id, "epoch": epoch, "grant": "A".repeat(43),
-            "group": 0, "term": 1, "leader": 1, "index": 9, "offset": 0,
-        },
-    });
-    let payload = URL_SAFE_NO_PAD.encode(claims.to_string());
-    format!("header.{payload}.signature")
-}
 
 fn handle_at(epoch: u64) -> GrantHandle {
     let epoch = Epoch::new(epoch).unwrap();
     GrantHandle::new(SESSION_ID.parse().unwrap(), scope("s"), epoch, vec![], 1)
 }
 
-/// A node that certifies the scope `s` at epoch 42, and its client.
+/// A node that resumes the scope `s` at epoch 42, and its client.
 fn node_and_client() -> (FakeNode, Client) {
     let node = FakeNode::start();
-    node.script().certificate = certificate_at(42);
+    node.script().epoch = 42;
     let client = client(&[&node]);
     (node, client)
 }
@@ -37,8 +24,12 @@ async fn hold(client: &Client, options: OpenOptions) -> Grant {
     acquire.send().await.unwrap()
 }
 
+fn first() -> Step {
+    Step::new(StepNumber::FIRST)
+}
+
 async fn resume(client: &Client) -> Grant {
-    client.resume_grant(&handle_at(42)).await.unwrap()
+    client.resume_step(&handle_at(42), first()).await.unwrap()
 }
 
 /// Checks that the client sends no more keepalives, and has given nothing back.
@@ -114,28 +105,48 @@ async fn a_grant_with_a_stall_limit_a_key_or_a_sibling_has_no_handle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resume_certifies_with_the_options_of_the_acquire_and_reads_the_claims() {
+async fn a_step_has_the_options_the_handle_and_the_run_of_the_acquire_and_a_task_of_its_own() {
     let (node, client) = node_and_client();
     let audience = ["db".to_owned()];
     let acquire = client.hold(&scope("s"), &holder(), OpenOptions::new(TTL));
-    let first = acquire.audience(&audience).signatures(2).send().await;
-    let handle = first.unwrap().detach().await.unwrap();
-    let grant = client.resume_grant(&handle).await.unwrap();
-    let options = node.each(|request: CertifyRequest| (request.audience, request.signatures));
+    let acquired = acquire
+        .audience(&audience)
+        .signatures(2)
+        .send()
+        .await
+        .unwrap();
+    let run_id = acquired.run_id();
+    let handle = acquired.detach().await.unwrap();
+    node.script().epoch = 43;
+    let grant = client.resume_step(&handle, first()).await.unwrap();
+    let options = node.each(|request: ResumeRequest| (request.audience, request.signatures));
     assert_eq!(options, [(audience.to_vec(), 2)]);
+    assert_eq!(grant.epoch().get(), 43);
     assert_eq!(grant.holder().as_str(), "first-step");
-    assert_eq!(grant.position().index, 9);
     assert_eq!(grant.session().ttl(), TTL);
     assert_eq!(grant.handle().unwrap(), handle);
+    assert_eq!(grant.run_id(), run_id);
+    assert_eq!(grant.task().unwrap().as_str(), format!("{run_id}/1"));
     assert_eq!(node.count::<OpenRequest>(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+#[expect(deprecated, reason = "a program for version 0.2.0 calls it")]
+async fn a_resume_without_a_step_names_its_upgrade_step() {
+    let (_node, client) = node_and_client();
+    let error = client.resume_grant(&handle_at(42)).await.unwrap_err();
+    assert!(error.to_string().contains("Number the steps"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn resuming_a_lost_grant_fails_and_acquires_nothing() {
     for reason in [Reason::SessionExpired, Reason::EpochSuperseded] {
         let (node, client) = node_and_client();
-        node.reply::<CertifyRequest>(&[Refuse(reason)]);
-        let error = client.resume_grant(&handle_at(42)).await.unwrap_err();
+        node.reply::<ResumeRequest>(&[Refuse(reason)]);
+        let error = client
+            .resume_step(&handle_at(42), first())
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Refused(reason));
         assert!(error.to_string().contains("another principal"), "{error}");
         assert_left_alone(&node).await;
@@ -146,18 +157,18 @@ async fn resuming_a_lost_grant_fails_and_acquires_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_resume_whose_certificate_takes_most_of_the_ttl_starts_with_a_fresh_lease() {
     let (node, client) = node_and_client();
-    node.reply::<CertifyRequest>(&[Late(9_000)]);
+    node.reply::<ResumeRequest>(&[Late(9_000)]);
     assert!(resume(&client).await.session().left() > TTL / 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn steps_of_one_client_end_in_any_order_and_leave_the_others_renewed() {
     let (node, client) = node_and_client();
-    let first = hold(&client, OpenOptions::new(TTL)).await;
-    let handle = first.handle().unwrap();
-    let step = async || client.resume_grant(&handle).await.unwrap();
+    let acquired = hold(&client, OpenOptions::new(TTL)).await;
+    let handle = acquired.handle().unwrap();
+    let step = async || client.resume_step(&handle, first()).await.unwrap();
     let (dropped, left, last) = tokio::join!(step(), step(), step());
-    first.detach().await.unwrap();
+    acquired.detach().await.unwrap();
     drop(dropped);
     left.session().leave_to_expire();
     settle().await;
@@ -189,15 +200,47 @@ async fn a_step_resumes_beside_one_whose_lease_has_lapsed() {
 async fn a_notice_reaches_every_step_of_its_epoch_at_once_and_no_step_of_the_next() {
     let (node, client) = node_and_client();
     let older = [resume(&client).await, resume(&client).await];
-    node.script().certificate = certificate_at(43);
-    let newer = client.resume_grant(&handle_at(43)).await.unwrap();
+    node.script().epoch = 43;
+    let newer = resume(&client).await;
     sleep(Duration::from_millis(1)).await;
+    node.reply::<ResumeRequest>(&[Refuse(Reason::AttemptReplaced); 2]);
     node.notify_loss(SESSION_ID, "s", 42).await;
     for step in older {
+        timeout(SECOND, step.lost()).await.unwrap();
         assert_eq!(step.loss(), Some(GrantLoss::Superseded));
+        let reason = step.check().unwrap_err().reason();
+        assert_eq!(reason, Some(Reason::AttemptReplaced));
     }
     settle().await;
     assert!(!newer.is_lost());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_follows_to_a_higher_epoch_after_a_notice_or_a_refusal_and_repeats_its_write() {
+    let (node, client) = node_and_client();
+    let step = resume(&client).await;
+    let lost = step.lost_token();
+    sleep(Duration::from_millis(1)).await;
+    node.script().epoch = 43;
+    node.notify_loss(SESSION_ID, "s", 42).await;
+    step.moved_above(Epoch::new(42).unwrap()).await.unwrap();
+
+    node.script().epoch = 44;
+    node.reply::<PutRecordRequest>(&[Refuse(Reason::EpochSuperseded)]);
+    step.put_record("x", RecordOptions::default())
+        .await
+        .unwrap();
+    assert_eq!(node.each(|put: PutRecordRequest| put.epoch), [43, 44]);
+    // A refusal of an epoch that the step has left needs no call.
+    step.follow(Epoch::new(43).unwrap()).await.unwrap();
+    let resumes = node.each(|resume: ResumeRequest| (resume.request_id, resume.follow));
+    let id = resumes[0].0;
+    assert_eq!(resumes, [(id, false), (id, true), (id, true)]);
+    assert!(!lost.is_cancelled());
+
+    // If a resource refuses the current epoch, there is nothing to follow to.
+    step.follow(step.epoch()).await.unwrap_err();
+    assert!(lost.is_cancelled());
 }
 
 #[tokio::test(start_paused = true)]
@@ -213,7 +256,7 @@ async fn the_answer_to_an_ended_steps_keepalive_does_not_renew_the_next_step() {
     let ended = resume(&client).await;
     sleep(Duration::from_millis(1)).await;
     ended.session().leave_to_expire();
-    node.reply::<CertifyRequest>(&[Late(1_000)]);
+    node.reply::<ResumeRequest>(&[Late(1_000)]);
     let next = resume(&client).await;
     let left = next.session().left();
     sleep(SECOND).await;

@@ -59,6 +59,10 @@ impl Unary for crate::v1::ListRequest {
     type Reply = crate::v1::ListResponse;
     const PATH: &'static str = "/epochd.v1.EpochService/List";
 }
+impl Unary for crate::v1::ResumeRequest {
+    type Reply = crate::v1::ResumeResponse;
+    const PATH: &'static str = "/epochd.v1.StepService/Resume";
+}
 impl Unary for crate::v1::PutRecordRequest {
     type Reply = crate::v1::PutRecordResponse;
     const PATH: &'static str = "/epochd.v1.RecordService/Put";

@@ -6,13 +6,13 @@ use epoch_core::{AttemptNumber, Task, TaskAttempt};
 pub(crate) struct AttemptFlags {
     /// The job's name, such as its queue and id. All attempts of the job share this name, and no other
     /// job may use it.
-    #[arg(long, requires = "attempt", value_name = "NAME")]
+    #[arg(long, requires = "attempt", group = "attempted", value_name = "NAME")]
     task: Option<Task>,
-    /// Which attempt of the task this is, from 1. This attempt ends all lower attempts at once, and is
+    /// Which attempt this is, from 1. This attempt ends all lower attempts at once, and is
     /// refused if a higher attempt has begun. If your job system counts from 0, add 1.
     #[arg(
         long,
-        requires = "task",
+        requires = "attempted",
         value_name = "NUMBER",
         allow_negative_numbers = true
     )]
@@ -24,6 +24,10 @@ impl AttemptFlags {
         if let Some(task) = &self.task {
             super::remark_if_slip("task", task.as_str());
         }
+    }
+
+    pub(crate) fn number(&self) -> Option<AttemptNumber> {
+        self.attempt
     }
 
     pub(crate) fn given(&self) -> Option<TaskAttempt> {

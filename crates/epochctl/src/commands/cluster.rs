@@ -48,7 +48,8 @@ pub(crate) enum VersionCommand {
     ///
     /// Format 2 raises the limit of grants from 4 to 8 million. Format 3 adds the verb `metrics`.
     /// Format 4 ends a large session piece by piece, so that it delays no other session. Format 5
-    /// orders the record writes of a grant, and limits each principal's retried tasks.
+    /// orders the record writes of a grant, and limits each principal's retried tasks. Format 6
+    /// lets a run's steps resume its grant under new epochs, and keeps all of a record's intents.
     Raise {
         /// Raise the format step by step, up to this format.
         #[arg(long, value_name = "FORMAT", value_parser = clap::value_parser!(u32).range(1..=255))]

@@ -42,6 +42,7 @@ impl RunArgs {
             }
             handle_file::check_writable(file)?;
         }
+        let step = self.resume.as_ref().map(|_| self.step()).transpose()?;
         let handle = self.resume.as_deref().map(handle_file::read).transpose()?;
         let client = cli.client()?;
         self.attempt.remark_on_task_name();
@@ -50,8 +51,10 @@ impl RunArgs {
         let mut signals = CaughtSignals::terminating().map_err(run_failed)?;
         // USR1 and USR2 are discarded until there is a command.
         drop(CaughtSignals::user_defined().map_err(run_failed)?);
-        match (&handle, &self.scope) {
-            (Some(handle), _) => steps::resume(&self, &client, handle, &mut signals).await,
+        match (handle.zip(step), &self.scope) {
+            (Some((handle, step)), _) => {
+                steps::resume(&self, &client, &handle, step, &mut signals).await
+            }
             (None, Some(scope)) => self.hold(&client, scope, &mut signals).await,
             (None, None) => unreachable!("clap requires a scope or --resume"),
         }
@@ -89,7 +92,7 @@ impl RunArgs {
             acquired = session.acquire() => acquired,
         };
         let mut result = match &acquired {
-            Ok(grant) => run_command(self, client, grant, grant.session(), signals).await,
+            Ok(grant) => run_command(self, client, grant, signals).await,
             Err(error) => Err(error.clone()),
         };
         if let (Ok(grant), Some(file)) = (&acquired, &self.detach)

@@ -135,14 +135,17 @@ impl Api {
         }
         // Before format 4, an intent id that was generated for a single call is stored like any other
         // intent id.
-        write.is_call_id &= self.node.state.read().format() >= Format::FOURTH;
+        let is_fourth = self.node.state.read().format() >= Format::FOURTH;
+        write.is_call_id &= is_fourth;
         epochd_consensus::plant!(RecordWritesUnordered => write.request_id = None);
         match self.propose(write.clone()).await {
             // A delete stores its intent id. Before format 4, a cluster at its record limit refuses the
             // delete if that id takes more space than the deleted value frees. The refusal proves that
             // the delete is not a replay, so propose it again without the intent id. It then needs no
             // space.
-            Err(error) if error.reason == Reason::RecordLimit && write.value.is_none() => {
+            Err(error)
+                if error.reason == Reason::RecordLimit && write.value.is_none() && !is_fourth =>
+            {
                 write.intent = None;
                 self.propose(write).await
             }

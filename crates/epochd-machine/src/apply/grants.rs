@@ -7,8 +7,8 @@ use epochd_history::Cause;
 
 use crate::{
     Applying, CommandError, CurrentGrant, GrantEvent, GrantEventKind, GrantOrigin, GrantTerms,
-    IssuedGrant, LockDelay, ScopeRow, ScopeStatus, SessionKey, SpentAs, StateEvent, WaitEnd,
-    WaitRow,
+    IssuedGrant, LockDelay, ScopeRow, ScopeStatus, SessionKey, SessionState, SpentAs, StateEvent,
+    WaitEnd, WaitRow,
 };
 
 impl Applying<'_> {
@@ -24,6 +24,52 @@ impl Applying<'_> {
         terms: GrantTerms,
         replaced: Option<(SessionKey, Epoch)>,
     ) -> Result<IssuedGrant, CommandError> {
+        let is_transfer = replaced.is_some_and(|(from, _)| from != session);
+        let cause = match is_transfer {
+            true => Cause::Transferred,
+            false => Cause::Reissued,
+        };
+        let cause = replaced.and_then(|_| self.log_end(scope, cause, None));
+        self.begin_grant(scope, epoch, session, request_id, terms, replaced, cause)
+    }
+
+    /// Gives a session's only grant the next epoch, and the session a new `holder` if there is one.
+    pub(crate) fn reissue(
+        &mut self,
+        old: IssuedGrant,
+        holder: Option<Holder>,
+    ) -> Result<IssuedGrant, CommandError> {
+        let scope = &old.scope;
+        let session = SessionKey::from(&old.session);
+        // Get the epoch first: that can fail, and a refused command must change nothing.
+        let epoch = self.next_epoch(Some(old.epoch))?;
+        self.spend_grant(scope);
+        self.state.keep_record_for(scope, epoch);
+        // The history must end the old grant under its own holder.
+        let cause = self.log_end(scope, Cause::Reissued, None);
+        let sessions = &mut self.state.rows.sessions;
+        if let Some((holder, row)) = holder.zip(sessions.get(&session).cloned()) {
+            sessions.put(session, SessionState { holder, ..row });
+        }
+        let replaced = Some((session, old.epoch));
+        self.begin_grant(scope, epoch, session, None, old.terms, replaced, cause)
+    }
+
+    /// The part of [`grant`](Self::grant) that follows the history's leaf for the `replaced` grant.
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "those of `grant`, and its result"
+    )]
+    fn begin_grant(
+        &mut self,
+        scope: &Scope,
+        epoch: Epoch,
+        session: SessionKey,
+        request_id: Option<RequestId>,
+        terms: GrantTerms,
+        replaced: Option<(SessionKey, Epoch)>,
+        cause: Option<Cause>,
+    ) -> Result<IssuedGrant, CommandError> {
         let plain = &self.state.origin;
         let before = replaced.filter(|(from, _)| *from != session);
         let origin = GrantOrigin {
@@ -31,6 +77,7 @@ impl Applying<'_> {
             terms,
             before,
             forgotten_write: None,
+            run: None,
         };
         let status = ScopeStatus::Held(CurrentGrant {
             session_index: session.index,
@@ -48,8 +95,6 @@ impl Applying<'_> {
             .state
             .grant_of(scope, &row)
             .ok_or(CommandError::SessionExpired)?;
-        let cause = before.map_or(Cause::Reissued, |_| Cause::Transferred);
-        let cause = replaced.and_then(|_| self.log_end(scope, cause, None));
         self.log_grant(scope, &row);
         self.put_scope(scope, row);
         let kind = before.map_or(GrantEventKind::Granted, |_| GrantEventKind::Transferred);

@@ -97,7 +97,8 @@ impl Applying<'_> {
         // End the waits first, so that no scope is handed over to this session.
         let is_clear = self.clear_waits(session)
             && self.clear_grants(session, ending)
-            && self.clear_spent_ids(session);
+            && self.clear_spent_ids(session)
+            && self.clear_steps(session);
         if is_clear {
             self.state.rows.sessions.remove(&session);
         }
@@ -158,6 +159,16 @@ impl Applying<'_> {
         self.state
             .count_in_session(session, |owned| owned.spent = left);
         left == 0
+    }
+
+    /// Removing a step's row takes as much work as removing a spent request id.
+    fn clear_steps(&mut self, session: SessionKey) -> bool {
+        let steps: Vec<_> = self.state.steps_of(session).collect();
+        let allowed = self.allowance.take_spent_ids(steps.len());
+        for (step, _) in steps.iter().take(allowed) {
+            self.state.rows.steps.remove(&(session, *step));
+        }
+        allowed == steps.len()
     }
 }
 

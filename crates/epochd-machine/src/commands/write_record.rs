@@ -1,10 +1,11 @@
 //! Writing a scope's record.
 
-use epoch_core::{Epoch, RequestId, Scope, SessionId};
+use epoch_core::{Epoch, Principal, RequestId, Scope, SessionId};
 
 use crate::{
     Applying, CommandError, CommandKind, CommandResult, DoneIntent, Format, INTENTS_KEPT,
-    IntentDigest, Outcome, RecordTtl, ScopeRecord, State, Value, epoch_rule, stored_struct,
+    IntentDigest, OlderIntentRow, OlderIntents, Outcome, RecordTtl, ScopeRecord, State, Value,
+    epoch_rule, stored_struct,
 };
 
 /// Writes or deletes a scope's record. The checks of the grant, intent, order and revision are
@@ -48,7 +49,9 @@ impl CommandKind for WriteRecord {
         let old = state.record(scope);
         let intents = old.map_or_else(Vec::new, |old| self.live_intents(state, old));
         if let Some(intent) = self.intent
-            && let Some(done) = intents.iter().find(|done| done.intent.id == intent.id)
+            && let Some(done) = (intents.iter().copied())
+                .find(|done| done.intent.id == intent.id)
+                .or_else(|| state.older_intent(scope, old?, intent))
         {
             if done.intent != intent {
                 return Err(CommandError::IntentReused);
@@ -91,6 +94,14 @@ impl CommandKind for WriteRecord {
             request_id: self.request_id,
         });
         let dropped = (intents.len() + usize::from(done.is_some())).saturating_sub(INTENTS_KEPT);
+        let writer = state.principal_of((&self.session).into()).cloned();
+        let pushed_out = intents.first().filter(|_| dropped > 0);
+        let older = pushed_out.and_then(|done| self.older_row(state, *done, &writer));
+        // Deleting a value is never refused: it is how an owner makes room.
+        let deletes_value = self.value.is_none() && had_effect;
+        if let Some(row) = older.as_ref().filter(|_| !deletes_value) {
+            state.check_record_room(&writer, row.bytes(), 0)?;
+        }
         let record = ScopeRecord {
             revision,
             value: self.value.clone(),
@@ -103,10 +114,13 @@ impl CommandKind for WriteRecord {
             },
             postponed_to_ms: None,
             kept_for: None,
+            older: OlderIntents::after(old.and_then(|old| old.older), older.as_ref()),
         };
         let forgotten = self.forgotten_id(old, &record);
-        let writer = state.principal_of((&self.session).into()).cloned();
         state.store_record(scope, record, writer)?;
+        if let Some(row) = older {
+            state.rows.older_intents.put(row.key(), row);
+        }
         state.forget_write(scope, self.epoch, forgotten);
         Ok(written(revision.get(), had_effect, false))
     }
@@ -129,6 +143,25 @@ impl WriteRecord {
             intents.iter_mut().for_each(|done| done.request_id = None);
         }
         intents
+    }
+
+    /// Returns the row that keeps an intent which this write pushes out of the record, if it needs
+    /// one.
+    fn older_row(
+        &self,
+        state: &State,
+        done: DoneIntent,
+        writer: &Option<Principal>,
+    ) -> Option<OlderIntentRow> {
+        let is_kept = !done.is_call_id && state.format() >= Format::SIXTH;
+        is_kept.then(|| OlderIntentRow {
+            scope: state.interned(&self.scope),
+            done: DoneIntent {
+                request_id: None,
+                ..done
+            },
+            owner: writer.clone(),
+        })
     }
 
     /// Returns the highest request id that the record `new` does not remember. The candidates are

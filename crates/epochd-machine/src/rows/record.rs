@@ -13,13 +13,14 @@ pub use self::expiry::{RecordTtl, RecordTtlError};
 pub use self::room::{RecordUsage, record_bytes_max};
 use crate::map::{OrdMap, OrdSet};
 use crate::{
-    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, State, Stored, TableIndex, field,
-    invalid, proto, stored_struct, stored_value,
+    DecodeError, Format, LoadError, Loader, OlderIntents, RowHasher, RowKind, State, Stored,
+    TableIndex, field, invalid, proto, stored_struct, stored_value,
 };
 
 /// Longest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 4_096;
-/// How many of the latest intents are kept for each scope.
+/// How many of its latest intents a record keeps in its row. From format 6 on, each earlier named
+/// intent gets a row of its own.
 pub const INTENTS_KEPT: usize = 16;
 /// How long a repeated intent is recognised as a replay, in milliseconds of replicated time: 7
 /// days. Before format 4, this counts from the record's deletion.
@@ -155,6 +156,8 @@ pub struct ScopeRecord {
     /// A grant keeps an expired record alive. If that grant is reissued, this field gets the new
     /// epoch, so that the reissued grant keeps the record alive too.
     pub(crate) kept_for: Option<Epoch>,
+    /// Set if named intents have left the row.
+    pub(crate) older: Option<OlderIntents>,
 }
 
 impl ScopeRecord {
@@ -188,6 +191,7 @@ impl RowKind for ScopeRecord {
             expires_ms: self.expires_ms,
             postponed_to_ms: self.postponed_to_ms,
             kept_for: self.kept_for.store(),
+            older: self.older.map(|older| older.store()),
         }
     }
 
@@ -205,6 +209,7 @@ impl RowKind for ScopeRecord {
             expires_ms: row.expires_ms,
             postponed_to_ms: row.postponed_to_ms,
             kept_for: field!(row.kept_for),
+            older: row.older.map(OlderIntents::parse_stored).transpose()?,
         };
         Ok((field!(row.scope), record))
     }
@@ -245,6 +250,9 @@ impl RowKind for ScopeRecord {
                 hasher.u64(done.request_id.map_or(0, RequestId::get));
             }
         }
+        if let Some(older) = self.older {
+            hasher.u64(older.first.get()).u64(older.last.get());
+        }
     }
 
     fn load(self, scope: Scope, loader: &mut Loader) -> Result<(), LoadError> {
@@ -252,6 +260,9 @@ impl RowKind for ScopeRecord {
     }
 
     fn format(&self) -> Format {
+        if self.older.is_some() {
+            return Format::SIXTH;
+        }
         if self.kept_for.is_some() || self.last_request_id().is_some() {
             return Format::FIFTH;
         }
@@ -267,7 +278,7 @@ pub(crate) struct RecordIndex {
     pub(crate) deleted: OrdSet<(Option<Principal>, Epoch, Scope)>,
     /// The records that will be removed, ordered by the time at which their removal is due.
     due: OrdSet<(u64, Scope)>,
-    pub(crate) total: RecordUsage,
+    total: RecordUsage,
     by_owner: OrdMap<Option<Principal>, RecordUsage>,
 }
 
@@ -357,6 +368,7 @@ pub(crate) mod tests {
             expires_ms: None,
             postponed_to_ms: None,
             kept_for: None,
+            older: None,
         }
     }
 
@@ -451,5 +463,20 @@ pub(crate) mod tests {
         assert_fits(&AnyRow::Record(scope.clone(), largest));
         ScopeRecord::from_message(record(None, INTENTS_KEPT + 1).to_message(&scope)).unwrap_err();
         assert_invalid::<Value, _>([vec![7; VALUE_BYTES_MAX + 1]]);
+    }
+
+    #[test]
+    fn older_intents_need_format_6() {
+        let (first, last) = (epoch(1), epoch(2));
+        let older = Some(OlderIntents { first, last });
+        let row = AnyRow::Record(
+            scope("a"),
+            ScopeRecord {
+                older,
+                ..record(None, 0)
+            },
+        );
+        assert_row(&row, "G1", "G2", "G3");
+        AnyRow::decode(&row.encode(), Format::FIFTH).unwrap_err();
     }
 }

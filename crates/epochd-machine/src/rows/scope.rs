@@ -8,7 +8,7 @@ use epoch_core::{Epoch, Principal, RequestId, Scope};
 use crate::map::{OrdMap, OrdSet};
 use crate::{
     DecodeError, Format, GrantTerms, Leadership, LoadError, Loader, LockDelay, RowHasher, RowKind,
-    SessionKey, State, Stored, TEST_BOUND, TableIndex, epoch_rule, field, invalid, proto,
+    Run, SessionKey, State, Stored, TEST_BOUND, TableIndex, epoch_rule, field, invalid, proto,
 };
 
 /// Returns the maximum number of current grants, at about 250 bytes each. Scopes in their lock
@@ -68,6 +68,8 @@ pub(crate) struct GrantOrigin {
     /// The highest request id that this grant has used for a record write, and that the record
     /// itself does not remember.
     pub(crate) forgotten_write: Option<RequestId>,
+    /// Set once a step has resumed the grant.
+    pub(crate) run: Option<Run>,
 }
 
 impl GrantOrigin {
@@ -79,12 +81,14 @@ impl GrantOrigin {
             terms,
             before,
             forgotten_write: None,
+            run: None,
         })
     }
 
     pub(crate) fn is_plain(&self) -> bool {
         self.before.is_none()
             && self.forgotten_write.is_none()
+            && self.run.is_none()
             && self.terms == GrantTerms::default()
     }
 }
@@ -149,6 +153,7 @@ impl Stored<proto::HeldRow> for CurrentGrant {
             before_session: origin.before.map(|(key, _)| key.store()),
             before_epoch: origin.before.map_or(0, |(_, epoch)| epoch.get()),
             forgotten_write: origin.forgotten_write.store(),
+            run: origin.run.map(|run| run.store()),
         }
     }
 
@@ -163,6 +168,7 @@ impl Stored<proto::HeldRow> for CurrentGrant {
                 _ => Some((field!(held.before_session), field!(held.before_epoch))),
             },
             forgotten_write: field!(held.forgotten_write),
+            run: held.run.map(Run::parse_stored).transpose()?,
         };
         Ok(Self {
             session_index: session.index,
@@ -228,6 +234,7 @@ impl RowKind for ScopeRow {
             terms,
             before,
             forgotten_write,
+            run,
         } = &*held.origin;
         hasher.session(held.session());
         hasher.u64(held.request_id.map_or(0, RequestId::get));
@@ -240,6 +247,9 @@ impl RowKind for ScopeRow {
         // Hash the id without a presence flag, so that the rows of earlier formats keep their hash.
         if let Some(request_id) = forgotten_write {
             hasher.u64(request_id.get());
+        }
+        if let Some(run) = run {
+            hasher.u64(run.first_epoch.get()).u64(run.floor.get());
         }
     }
 
@@ -257,6 +267,7 @@ impl RowKind for ScopeRow {
 
     fn format(&self) -> Format {
         match self.held() {
+            Some(held) if held.origin.run.is_some() => Format::SIXTH,
             Some(held) => Format::FIFTH.if_used(held.origin.forgotten_write.is_some()),
             None => Format::FOURTH.if_used(self.delayed_for().is_some()),
         }
@@ -314,6 +325,18 @@ impl State {
     pub(crate) fn put_scope(&mut self, scope: &Scope, row: ScopeRow) -> Option<ScopeRow> {
         let needless = row.is_available() && epoch_rule::forgettable(row.epoch, self.now_ms);
         self.replace_scope(scope, (!needless).then_some(row))
+    }
+
+    /// Stores the state of the run that holds a scope.
+    pub(crate) fn set_run(&mut self, scope: &Scope, run: Run) {
+        let (scope, row) = self.scope_row(scope);
+        let scope = scope.clone();
+        if let Some(mut row) = row.cloned()
+            && let ScopeStatus::Held(held) = &mut row.status
+        {
+            Arc::make_mut(&mut held.origin).run = Some(run);
+            self.rows.scopes.put(scope, row);
+        }
     }
 
     /// A planted bug: removes the rows of all free scopes, whatever the time.
@@ -453,6 +476,7 @@ pub(crate) mod tests {
             terms: grant_terms(),
             before: Some((key(2, 0), epoch(0))),
             forgotten_write: None,
+            run: None,
         };
         let status = ScopeStatus::Held(CurrentGrant {
             session_index: 3,
@@ -506,6 +530,19 @@ pub(crate) mod tests {
         assert!(row.encode().ends_with(b"\x20\xa8\x46\x2a\x01b"));
         assert_eq!(AnyRow::decode(&row.encode(), Format::FOURTH).unwrap(), row);
         AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
+    }
+
+    #[test]
+    fn a_run_needs_format_6() {
+        let AnyRow::Scope(scope, row) = sample() else {
+            unreachable!()
+        };
+        let mut message = row.to_message(&scope);
+        let (first_epoch, floor) = (epoch(0).get(), 2);
+        message.held.as_mut().unwrap().run = Some(proto::Run { first_epoch, floor });
+        let row = AnyRow::Scope(scope, ScopeRow::from_message(message).unwrap().1);
+        assert_row(&row, "G1", "G2", "G3");
+        AnyRow::decode(&row.encode(), Format::FIFTH).unwrap_err();
     }
 
     #[test]

@@ -232,6 +232,7 @@ fn many_removed_records_are_forgotten_over_several_batches() {
             expires_ms: None,
             postponed_to_ms: None,
             kept_for: None,
+            older: None,
         };
         machine
             .state

@@ -13,7 +13,7 @@ use crate::{CommandError, Outcome};
 pub(super) use script::Scenario;
 
 /// The scripts must use at least this many kinds of command.
-const COMMAND_KINDS: usize = 29;
+const COMMAND_KINDS: usize = 30;
 
 /// The names of all variants. A variant that is missing from the list does not compile.
 macro_rules! variant_names {
@@ -37,6 +37,7 @@ fn all_refusals() -> BTreeSet<String> {
         RequestIdTooOld RequestIdsOver RevisionMismatch ScopeHeld SessionExpired SessionLimit
         StatementInvalid StatementOlder Superseded TargetExpired TargetIsSelf TokenLimit
         TokenReused WaitCancelled WaitExpired WaitLimit RuleLimit RuleOverlap WriteOvertaken
+        SessionShared StepLimit StepOver StepRetried
     }
 }
 

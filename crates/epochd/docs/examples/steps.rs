@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use epoch_client::{Client, OpenOptions};
+use epoch_client::{Client, Grant, OpenOptions, Step};
 
 pub(crate) async fn first_step(client: &Client) -> anyhow::Result<String> {
     let lease = OpenOptions::new(Duration::from_secs(300));
@@ -10,12 +10,12 @@ pub(crate) async fn first_step(client: &Client) -> anyhow::Result<String> {
     Ok(request.send().await?.detach().await?.to_string())
 }
 
-pub(crate) async fn later_step(client: &Client, handle: &str) -> anyhow::Result<()> {
-    let grant = client.resume_grant(&handle.parse()?).await?;
-    let certificate = grant.certificate();
+pub(crate) async fn later_step(client: &Client, handle: &str, position: u64) -> anyhow::Result<()> {
+    let step = Step::new(position.try_into()?);
+    let grant = client.resume_step(&handle.parse()?, step).await?;
     tokio::select! {
-        written = write_report(&certificate) => written?,
-        () = grant.lost() => anyhow::bail!("another run may hold the scope now"),
+        written = update_report(&grant) => written?,
+        () = grant.lost() => anyhow::bail!("another step or run may hold the scope now"),
     }
     grant.detach().await?;
     Ok(())
@@ -25,9 +25,9 @@ pub(crate) async fn last_step(client: &Client, handle: &str) -> anyhow::Result<b
     Ok(client.release_grant(&handle.parse()?).await?)
 }
 
-/// Your work goes here. It sends the certificate with each write.
-async fn write_report(certificate: &str) -> anyhow::Result<()> {
+/// Your work goes here. It raises the barrier, reads, and sends the certificate with each write.
+async fn update_report(grant: &Grant) -> anyhow::Result<()> {
     tokio::task::yield_now().await;
-    anyhow::ensure!(!certificate.is_empty());
+    anyhow::ensure!(!grant.certificate().is_empty());
     Ok(())
 }

@@ -37,6 +37,7 @@ fn expected_reason(principal: Option<&str>, call: &str) -> Option<&'static str> 
         (_, "Session", "KeepAlive" | "Get")
         | (_, "Epoch", "CancelWait" | "Release" | "Transfer")
         | (Some("colleague"), "Epoch", "Acquire" | "AcquireMany" | "Certify")
+        | (Some("colleague"), "Step", "Resume")
         | (Some("colleague"), "Record", "Put" | "Delete") => Some("SESSION_EXPIRED"),
         _ => Some("PERMISSION_DENIED"),
     }
@@ -73,7 +74,7 @@ async fn field_values(tenants: &Tenants) -> Result<[Value; 2]> {
         "principal": "owner", "label": "test", "kid": kid, "node": 1,
 
         "request_id": 7, "ttl": "10s", "value": "AA", "verbs": ["read"], "hash": kid, "format": 2,
-        "task": "job", "attempt": 1, "name": "rule", "issuer": "issuer", "subject": "subject",
+        "task": "job", "attempt": 1, "step": 1, "name": "rule", "issuer": "issuer", "subject": "subject",
         "bundle": foreign_bundle()?, "statement": "a.b.c",
         "client": node["client"], "peer": node["peer"], "admin": node["admin"],
     });

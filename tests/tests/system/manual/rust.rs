@@ -10,7 +10,7 @@ mod worker;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_client::Reason;
+use epoch_client::{Reason, Step, StepNumber};
 use epoch_tests::cluster::Cluster;
 use epoch_tests::wait;
 use rusqlite::Connection;
@@ -51,16 +51,16 @@ async fn a_grant_outlives_the_client_of_each_step_until_the_last_releases_it() -
     let first = cluster.library_client()?;
     let handle = steps::first_step(&first).await?;
     first.shutdown().await?;
-    for _ in 0..2 {
+    for position in 1..=2 {
         let later = cluster.library_client()?;
-        steps::later_step(&later, &handle).await?;
+        steps::later_step(&later, &handle, position).await?;
         later.shutdown().await?;
     }
 
     let last = cluster.library_client()?;
     ensure!(steps::last_step(&last, &handle).await?);
     ensure!(!steps::last_step(&last, &handle).await?);
-    let late = steps::later_step(&last, &handle).await;
+    let late = steps::later_step(&last, &handle, 3).await;
     let refusal = late.err().context("a released grant was resumed")?;
     ensure!(refusal.to_string().contains("is lost"), refusal);
     cluster.unharmed()
@@ -72,16 +72,18 @@ async fn a_reissue_in_a_resumed_session_ends_the_old_handle_and_its_steps() -> R
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let client = cluster.library_client()?;
     let old_handle = steps::first_step(&client).await?.parse()?;
-    let old = client.resume_grant(&old_handle).await?;
-    let reissuing = client.resume_grant(&old_handle).await?;
+    let first = || Step::new(StepNumber::FIRST);
+    let old = client.resume_step(&old_handle, first()).await?;
+    let beside = Step::new(2.try_into()?).beside_from(StepNumber::FIRST);
+    let reissuing = client.resume_step(&old_handle, beside).await?;
     let request = reissuing.session().request(old.scope()).reissue();
     let new_handle = request.send().await?.detach().await?;
     drop(reissuing);
-    let new = client.resume_grant(&new_handle).await?;
+    let new = client.resume_step(&new_handle, first()).await?;
 
     wait::bounded("the old step's loss", old.lost()).await?;
     drop(old);
-    let refusal = client.resume_grant(&old_handle).await.err();
+    let refusal = client.resume_step(&old_handle, first()).await.err();
     let reason = refusal.and_then(|error| error.reason());
     assert_eq!(reason, Some(Reason::EpochSuperseded));
     new.certify().await?;

@@ -85,7 +85,8 @@ async fn a_repeated_change_is_reported_as_done_and_a_wrong_name_is_not() -> Resu
 
     says("version raise", "raised to format 4").await?;
     says("version raise", "raised to format 5").await?;
-    says("version raise", "at format 5 already").await?;
+    says("version raise", "raised to format 6").await?;
+    says("version raise", "at format 6 already").await?;
     let put = format!(
         "identity put pods --issuer https://issuer.test --audience epochd --subject pod \
          --principal app --keys {keys}"

@@ -6,6 +6,7 @@ use crate::v1::cluster_service_server::ClusterService;
 use crate::v1::epoch_service_server::EpochService;
 use crate::v1::record_service_server::RecordService;
 use crate::v1::session_service_server::SessionService;
+use crate::v1::step_service_server::StepService;
 use crate::v1::task_service_server::TaskService;
 use crate::v1::trust_service_server::TrustService;
 
@@ -122,6 +123,18 @@ fake_service! {
     }
     stream keep_alive(Streaming<KeepAliveRequest>) -> KeepAliveStream<KeepAliveResponse>
         = FakeNode::serve_keepalives;
+}
+
+fake_service! {
+    StepService {
+        resume(ResumeRequest) -> ResumeResponse = |script, request| v1::ResumeResponse {
+            grant: Some(v1::Grant {
+                holder: "first-step".to_owned(),
+                ..script.grant(request.scope, &request.session_id, script.epoch)
+            }),
+            run_id: String::new(),
+        };
+    }
 }
 
 fake_service! {

@@ -4,15 +4,17 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use epoch_core::{Holder, OpenId, Scope};
+use epoch_client::Step;
+use epoch_core::{Holder, OpenId, Scope, StepNumber};
 
 use crate::args::{AcquireFlags, AttemptFlags, ttl};
+use crate::exit::{CliError, CliResult};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 const USAGE: &str = "\
 epochctl run [OPTIONS] <SCOPE> -- <CMD>...
-       epochctl run [OPTIONS] --resume <FILE> -- <CMD>...";
+       epochctl run [OPTIONS] --resume <FILE> --step <NUMBER> -- <CMD>...";
 
 const DETAILS: &str = "\
 Examples:
@@ -22,19 +24,20 @@ Examples:
 
 One grant for the steps of a pipeline:
   epochctl run deploy/prod --ttl 10m --detach grant -- ./plan
-  epochctl run --resume grant -- ./apply
+  epochctl run --resume grant --step 1 -- ./apply
   epochctl release --handle grant
 
 The command's environment:
   EPOCH, EPOCH_SCOPE   The grant's epoch and scope.
+  EPOCH_RUN_ID         An id that is the same in all steps of a pipeline, unlike the epoch.
   EPOCH_SESSION        The session's hash. The command never gets the session's id.
   EPOCH_CERT_FILE      The certificate. `run` renews it, so read the file for each write.
   EPOCH_PROGRESS_FILE  Touch this file to report progress for --stall-limit.
   EPOCH_LEASE_FILE     The lease's end, which `epochctl held` reads.
   EPOCH_BUNDLE_FILE    The trust bundles, which `epochctl git` and `epochctl object` read.
-  EPOCH_TASK, EPOCH_ATTEMPT, EPOCH_TASK_INTENT
-                       Set with --task. EPOCH_TASK_INTENT is an intent id that all attempts share.
-                       Write with that id, so that a retry does not repeat an effect.
+  EPOCH_TASK, EPOCH_STEP, EPOCH_ATTEMPT, EPOCH_TASK_INTENT
+                       Set with --task or --step. EPOCH_TASK_INTENT is an intent id that all
+                       attempts share. Write with that id, so that a retry does not repeat an effect.
 
 How the command is stopped:
   The command has no terminal. `run` stops it together with all its descendants, whatever their
@@ -64,7 +67,7 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(super) flags: AcquireFlags,
     /// The name under which the scope is held. Default: HOST:PID, or PRINCIPAL/HOST:PID if the cluster
-    /// has permissions. Required with --open-id.
+    /// has permissions. Required with --open-id. With --resume, the holder stays by default.
     #[arg(long)]
     pub(super) holder: Option<Holder>,
     /// The session's TTL: from 1s to 24h. Default: 10s. With 6s or more, the command survives a crash of
@@ -90,12 +93,39 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["stall_limit", "open_id"])]
     pub(super) detach: Option<PathBuf>,
     /// Run the command under the grant whose handle is in FILE, and leave the scope held. If that
-    /// grant is lost, the command is not started. --task and --attempt name this step alone.
+    /// grant is lost, the command is not started. Needs --step.
     #[arg(long, value_name = "FILE", conflicts_with_all = [
-        "scope", "wait", "lock_delay", "metadata", "signatures", "audience", "holder", "ttl",
+        "scope", "wait", "lock_delay", "metadata", "signatures", "audience", "ttl",
         "stall_limit", "open_id", "detach",
     ])]
     pub(super) resume: Option<PathBuf>,
+    /// The position of the resumed step in its pipeline, from 1. The step gets a new epoch, which
+    /// ends all lower steps and its own earlier attempts. A lower step is refused.
+    #[arg(
+        long,
+        requires = "resume",
+        conflicts_with = "scope",
+        group = "attempted",
+        value_name = "NUMBER"
+    )]
+    step: Option<StepNumber>,
+    /// Let the steps from this position on run beside this one, under the same epoch.
+    #[arg(
+        long,
+        requires = "step",
+        conflicts_with = "scope",
+        value_name = "NUMBER"
+    )]
+    beside_from: Option<StepNumber>,
+    /// End these steps, although --beside-from covers them.
+    #[arg(
+        long,
+        requires = "beside_from",
+        conflicts_with = "scope",
+        value_delimiter = ',',
+        value_name = "NUMBERS"
+    )]
+    given_up: Vec<StepNumber>,
     #[command(flatten)]
     pub(super) attempt: AttemptFlags,
     /// The command and its arguments. No shell is involved.
@@ -106,6 +136,22 @@ pub(crate) struct RunArgs {
 impl RunArgs {
     pub(super) fn ttl(&self) -> Duration {
         self.ttl.unwrap_or(TTL_DEFAULT)
+    }
+
+    /// The step that `--resume` begins.
+    pub(super) fn step(&self) -> CliResult<Step> {
+        let number = self.step.ok_or_else(|| {
+            CliError::usage(
+                "--resume needs --step, so that a stuck step is fenced",
+                "give each step a higher --step than the one before it, and no --task (upgrade \
+                 step \"Number the steps of a run\" in the changelog of 0.3.0)",
+            )
+        })?;
+        Ok(Step::new(number)
+            .attempt(self.attempt.number())
+            .beside_from(self.beside_from)
+            .given_up(self.given_up.iter().copied())
+            .holder(self.holder.clone()))
     }
 }
 

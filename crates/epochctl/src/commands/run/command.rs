@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use epoch_client::{Client, Grant, GrantLoss, Session};
+use epoch_client::{Client, Grant};
 use epochctl_supervisor::signals::CaughtSignals;
 use epochctl_supervisor::{GracePeriod, ProcessTree, RunFolder, refresh_certificate, supervise};
 
@@ -14,13 +14,10 @@ use super::{bundles, remarks};
 use crate::exit::{CliError, CliResult};
 use crate::output::remark;
 
-/// `own` is the session that has the command's task and attempt, if it has any. That is the grant's
-/// session, except in a resumed step.
 pub(super) async fn run_command(
     args: &RunArgs,
     client: &Client,
     grant: &Grant,
-    own: &Session,
     signals: &mut CaughtSignals,
 ) -> CliResult<ExitCode> {
     let grace = GracePeriod::new(args.grace, grant.session().ttl());
@@ -30,13 +27,7 @@ pub(super) async fn run_command(
         run_failed(CliError::local(message, next_step))
     })?;
     let mut others = CaughtSignals::user_defined_and_stop().map_err(run_failed)?;
-    let starting = ProcessTree::start(
-        &args.command,
-        grant,
-        own.attempt(),
-        &folder,
-        grace.after_loss(),
-    );
+    let starting = ProcessTree::start(&args.command, grant, &folder, grace.after_loss());
     let mut tree = starting.await.map_err(not_started)?;
     let exit = tokio::select! {
         exit = supervise(&mut tree, grant, signals, &mut others, grace, remarks::intervention) => exit,
@@ -44,18 +35,16 @@ pub(super) async fn run_command(
         never = Box::pin(bundles::keep_current(&folder, client, grant)) => match never {},
         never = Box::pin(refresh_certificate(grant)) => match never {},
     };
-    // If a step's own session is lost, the grant's lease was only given up as a result.
-    let own_loss = own.loss().filter(|_| own.id() != grant.session().id());
-    let own_loss = own_loss.map(GrantLoss::Session);
     // A loss takes precedence over the command's exit code: the command may have done its last work
     // after the loss.
-    let result = match own_loss.or(grant.loss()) {
+    let result = match grant.loss() {
         Some(loss) => Err(lost(grant, loss, args.open_id.is_some())),
         None if exit.ran_out => Err(ran_out(grant)),
         None => exit.code.map(ExitCode::from).ok_or_else(watchdog_died),
     };
-    unless_replaced(result, own, signals).await
+    unless_replaced(result, grant, signals).await
 }
+
 /// Cleans up after a signal that came before the command was started, and returns the error.
 pub(super) async fn interrupted(
     signal: i32,

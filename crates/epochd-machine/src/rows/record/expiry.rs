@@ -74,7 +74,11 @@ impl ScopeRecord {
             return self.expires_ms;
         }
         let last_named = self.intents.iter().rfind(|done| !done.is_call_id);
-        let needed_until_ms = last_named.map_or(self.written_ms(), DoneIntent::end_ms);
+        let last_named = last_named.map(|done| done.revision);
+        let needed_until_ms = match last_named.or(self.older.map(|older| older.last)) {
+            Some(revision) => ms_of(revision.get()) + INTENT_KEPT_MS,
+            None => self.written_ms(),
+        };
         Some(needed_until_ms.min(self.expires_ms.unwrap_or(u64::MAX)))
     }
 

@@ -66,16 +66,20 @@ impl RecordUsage {
 }
 
 impl State {
-    /// The room that all records take.
+    /// The room that all records take, with their older intents.
     #[must_use]
     pub fn total_record_usage(&self) -> RecordUsage {
-        self.rows.records.index.total
+        let mut usage = self.rows.records.index.total;
+        usage.bytes += self.rows.older_intents.index.bytes;
+        usage
     }
 
-    /// The room that one owner's records take.
+    /// The room that one owner's records take, with their older intents.
     #[must_use]
     pub fn record_usage(&self, owner: &Option<Principal>) -> RecordUsage {
-        self.rows.records.index.usage_of(owner)
+        let mut usage = self.rows.records.index.usage_of(owner);
+        usage.bytes += self.rows.older_intents.index.bytes_of(owner);
+        usage
     }
 
     /// The owners that have records.
@@ -143,16 +147,32 @@ impl State {
         }
         let old = old.filter(|old| old.value.is_some());
         let own = old.filter(|old| old.owner == writer);
-        let needed = self.record_usage(&writer).live_bytes() + record.bytes(scope)
-            - own.map_or(0, |old| old.bytes(scope));
-        let bytes_max = self.record_limit(&writer);
-        match old {
-            _ if needed <= bytes_max => Ok(writer),
-            Some(old) if record.bytes(scope) <= old.bytes(scope) => Ok(old.owner.clone()),
-            _ if writer.is_none() || needed > self.left_by_others(&writer) => {
-                Err(CommandError::RecordLimit)
-            }
-            _ => Err(CommandError::PrincipalRecordLimit { bytes_max }),
+        let freed = own.map_or(0, |old| old.bytes(scope));
+        match (
+            self.check_record_room(&writer, record.bytes(scope), freed),
+            old,
+        ) {
+            (Ok(()), _) => Ok(writer),
+            (Err(_), Some(old)) if record.bytes(scope) <= old.bytes(scope) => Ok(old.owner.clone()),
+            (Err(error), _) => Err(error),
+        }
+    }
+
+    /// Checks that an owner has room for `added` bytes in place of `freed` bytes.
+    pub(crate) fn check_record_room(
+        &self,
+        owner: &Option<Principal>,
+        added: usize,
+        freed: usize,
+    ) -> Result<(), CommandError> {
+        let needed = self.record_usage(owner).live_bytes() + added - freed;
+        let bytes_max = self.record_limit(owner);
+        if needed <= bytes_max {
+            Ok(())
+        } else if owner.is_none() || needed > self.left_by_others(owner) {
+            Err(CommandError::RecordLimit)
+        } else {
+            Err(CommandError::PrincipalRecordLimit { bytes_max })
         }
     }
 

@@ -19,7 +19,7 @@ pub struct Batch {
 pub struct Command {
     #[prost(
         oneof = "command::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33"
     )]
     pub command: ::core::option::Option<command::Command>,
 }
@@ -86,13 +86,16 @@ pub mod command {
         PutIssuerKeys(super::PutIssuerKeys),
         #[prost(message, tag = "29")]
         BeginHistory(super::BeginHistory),
-        /// This command and the following ones need format 4.
+        /// This command and the next two need format 4.
         #[prost(message, tag = "30")]
         Sweep(super::Sweep),
         #[prost(message, tag = "31")]
         ClearTask(super::ClearTask),
         #[prost(message, tag = "32")]
         OpenAndAcquire(super::OpenAndAcquire),
+        /// Needs format 6.
+        #[prost(message, tag = "33")]
+        Resume(super::Resume),
     }
 }
 /// An acquire's options for its grant. The message is left out if all options have their defaults.
@@ -239,6 +242,32 @@ pub struct Transfer {
     /// The public hash of the receiving session, 32 bytes.
     #[prost(bytes = "vec", tag = "4")]
     pub to: ::prost::alloc::vec::Vec<u8>,
+}
+/// Begins one attempt of a run's step.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Resume {
+    #[prost(string, tag = "1")]
+    pub scope: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<SessionRef>,
+    /// The run's first epoch.
+    #[prost(uint64, tag = "3")]
+    pub first_epoch: u64,
+    #[prost(uint64, tag = "4")]
+    pub request_id: u64,
+    #[prost(uint64, tag = "5")]
+    pub step: u64,
+    #[prost(uint64, optional, tag = "6")]
+    pub attempt: ::core::option::Option<u64>,
+    /// All steps below this position are over.
+    #[prost(uint64, tag = "7")]
+    pub beside_from: u64,
+    /// Further steps that are over, at most 1,024.
+    #[prost(uint64, repeated, tag = "8")]
+    pub given_up: ::prost::alloc::vec::Vec<u64>,
+    /// The session's new holder.
+    #[prost(string, optional, tag = "9")]
+    pub holder: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteRecord {
@@ -511,7 +540,7 @@ pub struct SnapshotHead {
 pub struct SnapshotRow {
     #[prost(
         oneof = "snapshot_row::Row",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub row: ::core::option::Option<snapshot_row::Row>,
 }
@@ -567,6 +596,11 @@ pub mod snapshot_row {
         Task(super::TaskRow),
         #[prost(message, tag = "22")]
         RecentOpen(super::RecentOpenRow),
+        /// This kind and the next need format 6.
+        #[prost(message, tag = "23")]
+        Step(super::StepRow),
+        #[prost(message, tag = "24")]
+        OlderIntent(super::OlderIntentRow),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -646,6 +680,32 @@ pub struct HeldRow {
     /// Needs format 5.
     #[prost(uint64, tag = "10")]
     pub forgotten_write: u64,
+    /// Set once a step has resumed the grant. Needs format 6.
+    #[prost(message, optional, tag = "11")]
+    pub run: ::core::option::Option<Run>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Run {
+    /// The epoch that the run's acquire returned.
+    #[prost(uint64, tag = "1")]
+    pub first_epoch: u64,
+    /// All steps below this position are over.
+    #[prost(uint64, tag = "2")]
+    pub floor: u64,
+}
+/// A step that has begun, or was given up. The row's key is `session` and `step`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StepRow {
+    #[prost(message, optional, tag = "1")]
+    pub session: ::core::option::Option<SessionKey>,
+    #[prost(uint64, tag = "2")]
+    pub step: u64,
+    /// The highest attempt that a resume has named.
+    #[prost(uint64, optional, tag = "3")]
+    pub attempt: ::core::option::Option<u64>,
+    /// The request id of the running attempt's resume, or 0 if the step was given up.
+    #[prost(uint64, tag = "4")]
+    pub request_id: u64,
 }
 /// A request id whose grant or wait has ended. The row's key is `session` and `request_id`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -711,6 +771,29 @@ pub struct RecordRow {
     /// 5.
     #[prost(uint64, optional, tag = "9")]
     pub kept_for: ::core::option::Option<u64>,
+    /// Set if named intents of this record have rows of their own. Needs format 6.
+    #[prost(message, optional, tag = "10")]
+    pub older: ::core::option::Option<OlderIntents>,
+}
+/// The revisions of the first and the last intent that have left a record's row.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OlderIntents {
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
+}
+/// A named intent that later ones have pushed out of its record's row. The row's key is `scope` and
+/// the intent's id.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OlderIntentRow {
+    #[prost(string, tag = "1")]
+    pub scope: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub done: ::core::option::Option<DoneIntent>,
+    /// The principal against whose limit the row counts.
+    #[prost(string, optional, tag = "3")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DoneIntent {

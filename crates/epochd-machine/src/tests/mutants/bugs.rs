@@ -202,6 +202,7 @@ pub(super) fn lets_an_old_holder_write(step: &mut Mutation<'_>) {
                 expires_ms: None,
                 postponed_to_ms: None,
                 kept_for: None,
+                older: None,
             };
             state.rows.records.put(scope.clone(), record);
             *outcome = Outcome::RecordWritten {

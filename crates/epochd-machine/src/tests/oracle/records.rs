@@ -20,6 +20,8 @@ struct ModelRecord {
     value: Option<Value>,
     epoch: Epoch,
     intents: Vec<DoneIntent>,
+    /// From format 6 on, the named intents before `intents`, while they are young.
+    older: Vec<DoneIntent>,
     expires_ms: Option<u64>,
     kept_for: Option<Epoch>,
 }
@@ -36,8 +38,9 @@ impl ModelRecord {
 
     fn lasts_at(&self, time_ms: u64) -> bool {
         let is_repeatable = |done: &DoneIntent| !done.is_call_id && is_young(done, time_ms);
+        let mut intents = self.intents.iter().chain(&self.older);
         self.expires_ms.is_none_or(|end_ms| time_ms < end_ms)
-            && (self.value.is_some() || self.intents.iter().any(is_repeatable))
+            && (self.value.is_some() || intents.any(is_repeatable))
     }
 }
 
@@ -58,7 +61,14 @@ impl RecordModel {
     pub(super) fn of(state: &State) -> Self {
         let records = state.records().filter_map(|(scope, _)| {
             let row = state.record(scope)?;
+            let rows = state.rows.older_intents.values();
+            let mut older: Vec<_> = rows
+                .filter(|older| older.scope == *scope)
+                .filter_map(|older| state.older_intent(scope, row, older.done.intent))
+                .collect();
+            older.sort_by_key(|done| done.revision);
             let record = ModelRecord {
+                older,
                 revision: row.revision,
                 value: row.value.clone(),
                 epoch: row.epoch,
@@ -96,6 +106,9 @@ impl RecordModel {
             self.records
                 .retain(|_, record| record.value.is_some() || record.revision.get() > forgotten);
         }
+        for record in self.records.values_mut() {
+            record.older.retain(|done| is_young(done, self.now_ms));
+        }
         for (command, outcome) in step.results() {
             match (command, outcome) {
                 (Command::RaiseFormat(raise), Outcome::Done { .. }) => self.format = raise.to,
@@ -110,7 +123,8 @@ impl RecordModel {
                 ) => {
                     ensure!(self.is_overtaken(write), "{command:?} is in order");
                 }
-                (Command::Acquire(_), Outcome::Granted { grant, new: true }) => {
+                (Command::Acquire(_), Outcome::Granted { grant, new: true })
+                | (_, Outcome::Resumed { grant, new: true }) => {
                     self.granted(step, &grant.scope, grant.epoch);
                 }
                 _ => {}
@@ -179,9 +193,11 @@ impl RecordModel {
         for done in intents.iter_mut().filter(|_| !is_same_grant) {
             done.request_id = None;
         }
-        let known = write
-            .intent
-            .and_then(|intent| intents.iter().find(|done| done.intent.id == intent.id));
+        let mut older = old.map_or(Vec::new(), |old| old.older.clone());
+        let known = write.intent.and_then(|intent| {
+            let mut all = intents.iter().chain(&older);
+            all.find(|done| done.intent.id == intent.id)
+        });
         if replayed {
             let first = (known?.intent, known?.revision.get(), known?.had_effect);
             return (first == (write.intent?, revision, had_effect)).then_some(());
@@ -212,11 +228,18 @@ impl RecordModel {
         let inherited = old
             .filter(|_| write.value.is_none())
             .and_then(|old| old.expires_ms);
+        let newest = intents.split_off(intents.len().saturating_sub(INTENTS_KEPT));
+        intents.retain(|done| !done.is_call_id && self.format >= Format::SIXTH);
+        older.extend(intents.into_iter().map(|done| DoneIntent {
+            request_id: None,
+            ..done
+        }));
         let record = ModelRecord {
+            older,
             revision,
             value: write.value.clone(),
             epoch: write.epoch,
-            intents: intents.split_off(intents.len().saturating_sub(INTENTS_KEPT)),
+            intents: newest,
             expires_ms: write.ttl.map(|ttl| self.now_ms + ttl.ms()).or(inherited),
             kept_for: None,
         };

@@ -9,8 +9,8 @@ use uuid::Uuid;
 use super::trust;
 use crate::commands::{
     Acquire, AcquireMany, AddToken, CancelWait, ClearTask, Close, EndDelay, EndWait, Expire,
-    GrantPermission, Open, RaiseFormat, Release, RemoveToken, Revoke, RevokePermission, SetLimits,
-    Transfer, TransferLeader, WriteRecord,
+    GivenUp, GrantPermission, Open, RaiseFormat, Release, RemoveToken, Resume, Revoke,
+    RevokePermission, SetLimits, Transfer, TransferLeader, WriteRecord,
 };
 use crate::tests::CheckResult;
 use crate::tests::golden::attempt;
@@ -200,6 +200,7 @@ impl SessionNames {
                 epoch: line.epoch()?,
                 to: self.session(line.required("to")?)?.hash(),
             }),
+            "resume" => self.resume(&mut line)?.into(),
             "release" => Command::Release(Release {
                 session: self.of(&mut line)?,
                 scope: line.scope()?,
@@ -253,6 +254,27 @@ impl SessionNames {
                 None => None,
             },
         }))
+    }
+
+    pub(super) fn resume(&self, line: &mut ScriptLine<'_>) -> CheckResult<Resume> {
+        let step = line.required("step")?;
+        let beside_from = line.optional("beside-from").unwrap_or(step);
+        let given_up = line.optional("given-up").into_iter();
+        let given_up = given_up.flat_map(|list| list.split(',')).map(str::parse);
+        let given_up = given_up.collect::<Result<_, _>>().map_err(text)?;
+        let attempt = line.optional("attempt").map(str::parse).transpose();
+        let holder = line.optional("holder").map(Holder::parse).transpose();
+        Ok(Resume {
+            session: self.of(line)?,
+            scope: line.scope()?,
+            first_epoch: line.epoch()?,
+            request_id: line.request_id()?,
+            step: step.parse().map_err(text)?,
+            attempt: attempt.map_err(text)?,
+            beside_from: beside_from.parse().map_err(text)?,
+            given_up: GivenUp::new(given_up).map_err(text)?,
+            holder: holder.map_err(text)?,
+        })
     }
 
     fn write(&mut self, line: &mut ScriptLine<'_>) -> CheckResult<Command> {

@@ -46,6 +46,10 @@ impl Scenario {
                     Err(refusal) => vec![super::text::refusal(&refusal)],
                 }
             }
+            "follow" => match state.running_step(&self.names.resume(line)?) {
+                Ok(grant) => vec![self.names.grant(&grant)],
+                Err(refusal) => vec![super::text::refusal(&refusal)],
+            },
             "timers" => self.timers(),
             "record" => state
                 .record(&line.scope()?)

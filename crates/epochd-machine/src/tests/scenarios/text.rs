@@ -59,6 +59,10 @@ impl SessionNames {
             Outcome::Granted { grant, new } => {
                 format!("{}: {}", once("granted", *new), self.grant(grant))
             }
+            Outcome::Resumed { grant, new } => {
+                let how = if *new { "resumed" } else { "resumed beside" };
+                format!("{how}: {} for {}", self.grant(grant), grant.holder)
+            }
             Outcome::Waiting => "waiting".to_owned(),
             Outcome::GrantedMany { grants, new } => {
                 let grants: Vec<_> = grants.iter().map(|grant| self.grant(grant)).collect();
@@ -232,6 +236,10 @@ pub(super) fn refusal(refusal: &CommandError) -> String {
         CommandError::WriteOvertaken { highest, forgotten } => {
             &format!("the highest is {highest}, and up to {forgotten} are forgotten")
         }
+        CommandError::StepOver => "the step is over",
+        CommandError::StepRetried { .. } => "the step was retried",
+        CommandError::StepLimit => "too many steps",
+        CommandError::SessionShared => "the session has other grants",
         CommandError::TargetIsSelf => "to the session itself",
         CommandError::RequestIdsOver => "ids end at 2^53",
         CommandError::OpenIdReused => "an open id",

@@ -109,6 +109,10 @@ fn of_grants() -> Vec<Sample> {
             {"scope": SCOPE, "epoch": 42, "signatures": 1};
         "EpochService/Certify" "POST certify" CertifyRequest
             {"scope": SCOPE, "epoch": 42, "session_id": id, "audience": ["files"], "signatures": 1};
+        "StepService/Resume" "POST resume" ResumeRequest {
+            "scope": SCOPE, "session_id": id, "epoch": 42, "request_id": 9, "step": 3, "attempt": 2,
+            "beside_from": 1, "given_up": [2], "holder": "a"
+        };
         "EpochService/Get" "GET scope?scope=reports%2Fresearch-note&queue_limit=5" GetRequest
             {"scope": SCOPE, "queue_limit": 5};
         "EpochService/List" "GET scopes?prefix=reports/&limit=5" ListRequest
