@@ -378,6 +378,7 @@ async def test_a_read_raises_the_fence(
     async with python_client(library, target) as mail:
         async with client.grant(job) as a:
             await epochd.fence_tools(mail, grant=a).call_tool("send", {"to": "first"})
+            await read(a)
             signed_by_a = {"epochd/certificate": a.certificate}
         async with client.grant(job) as b:
             await read(b)

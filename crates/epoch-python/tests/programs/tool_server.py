@@ -43,9 +43,11 @@ def send_with_subject(to: str, subject: str) -> str:
 
 server: Any
 if library != "fastmcp":
+    from mcp.server.caching import CacheHint
     from mcp.server.mcpserver import MCPServer
 
-    server = MCPServer("mail", log_level="ERROR")
+    cached = CacheHint(ttl_ms=600_000)
+    server = MCPServer("mail", log_level="ERROR", cache_hints={"resources/read": cached})
     app = server.streamable_http_app
 else:
     os.environ.update(FASTMCP_CHECK_FOR_UPDATES="off", FASTMCP_SHOW_SERVER_BANNER="false")

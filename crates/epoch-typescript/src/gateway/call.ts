@@ -1,9 +1,8 @@
-// Tells the gateway what it needs to judge an unnamed write, over both HTTP and MCP.
+// Keeps a block from repeating an unnamed write, and from losing one to a replay.
 //
-// Only the gateway knows whether a call is a write, and whether its route names it. So each call carries these
-// facts, and the gateway ignores them for all others.
+// Only the gateway knows whether a call is a write, and whether its route names it. So the library reports each
+// repetition of an unanswered call, and the gateway ignores that for all other calls.
 
-import { taskIntent } from '../attempts/task.js';
 import { fromGateway } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { type Fields, NAME_EACH_WRITE, Tries } from './tries.js';
@@ -19,10 +18,8 @@ export class Call extends Tries {
 
   override fields(method: string, url: string): Fields {
     const fields = super.fields(method, url);
-    const { task, isStep, hasUnstableTask, gatewayCalls } = this.lease;
-    if (task !== undefined && isStep && !hasUnstableTask) return { ...fields, step: taskIntent(task, '') };
-    if (task !== undefined) return { ...fields, task: true };
-    const { unanswered, delegated } = gatewayCalls;
+    if (this.lease.task !== undefined) return fields;
+    const { unanswered, delegated } = this.lease.gatewayCalls;
     const isUnanswered = unanswered.has(this.digest) || [...delegated.values()].includes(this.digest);
     return isUnanswered ? { ...fields, unanswered: true } : fields;
   }

@@ -1,5 +1,6 @@
 // Signs each try of a call or a barrier, and decides what follows a refusal.
 
+import { taskIntent } from '../attempts/task.js';
 import { after, nowMs, pause } from '../clock.js';
 import { CallInDoubt, CallInFlight, type EpochError, fromGateway, GrantLost, IntentReused } from '../errors.js';
 import { upgradeStep } from '../errors.js';
@@ -38,6 +39,9 @@ export class Tries {
     const fields: Fields = { certificate };
     const proof = this.lease.proof(method, url, certificate);
     if (proof) fields.proof = proof;
+    // The gateway gives an unnamed write the step's name, and refuses it under another task.
+    const { task, isStep, hasUnstableTask } = this.lease;
+    if (task !== undefined) fields[isStep && !hasUnstableTask ? 'step' : 'task'] = taskIntent(task, '');
     // The call is still sent, because only the gateway knows whether it is a write, and whether its intent took
     // effect earlier. But a gateway that has not seen the successor yet would forward a write. An expected revision
     // that no scope can reach forces a refusal.

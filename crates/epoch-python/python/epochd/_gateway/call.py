@@ -1,7 +1,7 @@
-"""Tells the gateway what it needs to judge an unnamed write, over both HTTP and MCP.
+"""Keeps a block from repeating an unnamed write, and from losing one to a replay.
 
-Only the gateway knows whether a call is a write, and whether its route names it. So each call
-carries these facts, and the gateway ignores them for all others.
+Only the gateway knows whether a call is a write, and whether its route names it. So the library
+reports each repetition of an unanswered call, and the gateway ignores that for all other calls.
 """
 
 from __future__ import annotations
@@ -21,11 +21,7 @@ class Call(Tries):
 
     def fields(self, method: str, url: str) -> Fields:
         fields = super().fields(method, url)
-        if self.lease.is_step and not self.lease.has_unstable_task:
-            fields["step"] = self.lease.task_intent("")
-        elif self.lease.task is not None:
-            fields["task"] = True
-        elif self.digest in self._calls.unanswered:
+        if self.lease.task is None and self.digest in self._calls.unanswered:
             fields["unanswered"] = True
         return fields
 

@@ -53,6 +53,10 @@ class Tries:
         fields: Fields = {"certificate": certificate}
         if proof := self.lease.proof(method, url, certificate):
             fields["proof"] = proof
+        if self.lease.task is not None:
+            # The gateway gives an unnamed write the step's name, and refuses it under another task.
+            names_write = self.lease.is_step and not self.lease.has_unstable_task
+            fields["step" if names_write else "task"] = self.lease.task_intent("")
         if not self.may_write:
             # The call is still sent, because only the gateway knows whether it is a write, and
             # whether its intent took effect earlier. But a gateway that has not seen the successor
