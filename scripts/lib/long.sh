@@ -82,6 +82,7 @@ run_soak() {
     export EPOCH_PEER_TRACES=300000   # traces of a peer that may have lost its log
     export EPOCH_CLUSTERS=10000       # simulated clusters under random faults
     export EPOCH_CALLS=100000         # calls through simulated gateways
+    export EPOCH_JOBS=10000           # jobs that read and then write, and hang at random points
     run_on_both_builds "soak, EPOCH_SEED=$EPOCH_SEED" 'all()'
 }
 

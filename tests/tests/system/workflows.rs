@@ -1,5 +1,5 @@
-//! Tests grants that span steps, across languages and releases. Most of these tests are in the
-//! Python package's `tests/workflows`, and start their own servers.
+//! Tests whole jobs, and grants that span steps, across languages and releases. Most of these tests
+//! are in the Python package's `tests/workflows`, and start their own servers.
 
 use std::env;
 use std::fs;
@@ -19,6 +19,8 @@ const NOTES: &str = "SET ROLE guard_owner;
     CREATE TABLE note (scope text, entry text);
     GRANT INSERT ON note TO app;
     SELECT epoch_guard.protect('note', '{scope}')";
+const WRITERS_BY_EPOCH: &str = "SELECT string_agg(split_part(entry, ' ', 1), ' and ') FROM note
+    GROUP BY split_part(entry, ' ', 2)::bigint ORDER BY split_part(entry, ' ', 2)::bigint";
 const BEGIN_IN_PYTHON: &str = "
 import epochd, os, pathlib, psycopg
 db = psycopg.connect(os.environ['DATABASE_URL'])
@@ -34,6 +36,7 @@ async fn run_pytest(selection: &str) -> Result<()> {
     python
         .command
         .env("EPOCHD_BIN", binary("epochd")?)
+        .env("EPOCH_GATEWAY_BIN", binary("epoch-gateway")?)
         .env("EPOCHD_TEST_NODE_MODULES", installed("node/node_modules")?)
         .env("TEMPORAL_BIN", installed("temporal/bin/temporal")?);
     let tests = format!("{WORKFLOWS}/{selection}");
@@ -62,6 +65,12 @@ async fn write_in_rust(cluster: &Cluster, url: &str, handle: &GrantHandle) -> Re
         })
         .await?;
     Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tools (python, node, postgres, temporal): run scripts/test system"]
+async fn the_guides_jobs_lose_nothing() -> Result<()> {
+    run_pytest("test_lists.py").await
 }
 
 mod slow {
@@ -103,11 +112,8 @@ mod slow {
         let late = run(&mut typescript).await?;
         ensure!(late.stderr.contains("GrantLost"), "{}", late.stderr);
 
-        let notes = postgres.sql("steps", "SELECT entry FROM note ORDER BY entry");
-        let notes = notes.await?;
-        let epoch = handle.epoch();
-        let expected = format!("python {epoch}\nrust {epoch}\ntypescript {epoch}");
-        ensure!(notes.trim() == expected, "{notes}");
+        let notes = postgres.sql("steps", WRITERS_BY_EPOCH).await?;
+        ensure!(notes.trim() == "python\ntypescript\nrust", "{notes}");
         cluster.unharmed()
     }
 
@@ -137,7 +143,7 @@ mod slow {
 
     #[tokio::test]
     #[ignore = "needs tools (python, uv, node, postgres, temporal): run scripts/test slow"]
-    async fn a_retry_to_or_from_the_last_release_has_one_effect() -> Result<()> {
+    async fn the_last_release_shares_retries_but_no_steps() -> Result<()> {
         let advice = "EPOCHD_LAST_WHEEL is not set: run scripts/test slow";
         env::var_os("EPOCHD_LAST_WHEEL").context(advice)?;
         run_pytest("test_last_release.py").await

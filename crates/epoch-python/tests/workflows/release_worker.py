@@ -13,6 +13,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
+from release_runs import IS_NEW
 from step_link import linked
 from temporalio import activity
 from temporalio.client import Client
@@ -48,7 +49,7 @@ async def main() -> None:
         max_concurrent_activities=1,
         plugins=[EpochdPlugin()],
     )
-    print("ready", json.dumps(hasattr(client, "resume")), flush=True)
+    print("ready", json.dumps(IS_NEW), flush=True)
     await worker.run()
 
 

@@ -86,9 +86,10 @@ async def _pause(job: Job, step: Step, *, all_workers: bool = False) -> bool:
     workers = job.team.workers
     paused = list(workers.values()) if all_workers else [workers[step.pid]]
     trap = job.trap("committed", other_than=step)
+    session = await job.holding_session()
     for worker in paused:
         worker.send_signal(signal.SIGSTOP)
-    while not trap.done() and await job.is_held_by(step):
+    while not trap.done() and session and await job.holding_session() == session:
         await asyncio.wait([trap], timeout=_POLL_SECONDS)
     for worker in paused:
         worker.send_signal(signal.SIGCONT)

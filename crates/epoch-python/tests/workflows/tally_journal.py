@@ -53,7 +53,7 @@ class Bug(enum.Enum):
     NO_GUARD = "an unguarded write"
     NO_COMMIT = "an unguarded write that is rolled back"
     NO_INTENT = "a write without an intent"
-    RESET_KEEPS_EPOCH = "a reset run keeps the old run's epoch"
+    SHARED_EPOCH = "all steps share an epoch, also with those of a reset run"
 
 
 class Entry(NamedTuple):
@@ -92,8 +92,7 @@ class History:
     def broken_hold(self) -> Iterator[Entry]:
         """A write's workflow has held the scope since before its read.
 
-        Only a reset may change the epoch between the two steps, and then no other workflow has had
-        an epoch between them.
+        No other workflow has had an epoch between the two steps, and the read follows its barrier.
         """
         barriers = {barrier.epoch: barrier.position for barrier in self._of("barrier")}
         steps = self._of("read", "write")
@@ -101,8 +100,7 @@ class History:
             read = self._reads[write.reading]
             holders = {step.workflow for step in steps if read.epoch <= step.epoch <= write.epoch}
             is_fenced = barriers.get(read.epoch, read.position) < read.position
-            is_one_grant = read.epoch == write.epoch or read.run != write.run
-            if not (is_fenced and is_one_grant and holders == {write.workflow}):
+            if not (is_fenced and holders == {write.workflow}):
                 yield write
 
     def late_write(self) -> Iterator[Entry]:

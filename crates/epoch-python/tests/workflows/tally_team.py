@@ -33,7 +33,6 @@ class Step:
     def __init__(self, identity: dict[str, Any], answers: asyncio.StreamWriter) -> None:
         self.pid: int = identity["pid"]
         self.run: str = identity["run"]
-        self.epoch: int = identity["epoch"]
         #: The points that the step has reached.
         self.points: list[str] = []
         self.has_ended = asyncio.Event()
@@ -187,9 +186,9 @@ class Job:
             self._end()
             await self.start()
 
-    async def is_held_by(self, step: Step) -> bool:
+    async def holding_session(self) -> str | None:
         state = await asyncio.to_thread(epochctl, "get", f"tallies/{self.tally}")
-        return "holder" in state and int(state["epoch"]) == step.epoch
+        return str(state["session"]) if state["held"] else None
 
     def _end(self) -> WorkflowHandle[Any, int]:
         assert self._run is not None

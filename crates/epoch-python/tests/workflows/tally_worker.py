@@ -13,7 +13,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any, Callable
+from typing import Callable
 from unittest import mock
 
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
@@ -25,7 +25,8 @@ from temporalio.client import Client
 from temporalio.worker import PollerBehaviorSimpleMaximum, Worker
 
 from epochd import current_grant
-from epochd.temporal import EpochdPlugin, _steps, _wire
+from epochd.temporal import EpochdPlugin, _wire
+from epochd.temporal._positions import Positions
 
 READ = "SELECT * FROM read_tally(%s, %s)"
 WRITE = "SELECT write_tally(%s, %s, %s, %s)"
@@ -37,6 +38,7 @@ kind, bug = sys.argv[1], Bug(sys.argv[2]) if sys.argv[2] else None
 pool = AsyncConnectionPool(os.environ["DATABASE_URL"], max_size=15, open=False)
 blocking_pool = ConnectionPool(os.environ["DATABASE_URL"], max_size=15, open=kind == "thread")
 threads = ThreadPoolExecutor(SLOTS)
+_begin = Positions.begin
 
 
 async def stubbornly(reach: Callable[[str], None], point: str) -> None:
@@ -97,8 +99,8 @@ def _change(tally: str, reading: Reading) -> list[object]:
     return [tally, identity(current_grant()), reading["position"], reading["value"] + 1]
 
 
-def _handles_of_any_run(input: Any) -> list[str]:
-    return [grant["handle"] for grant in _wire.grants_in(input.headers)]
+def _begin_beside_all(positions: Positions, now_ms: int) -> _wire.Position:
+    return _wire.Position(step=_begin(positions, now_ms)["step"], beside_from=1, given_up=[])
 
 
 async def main() -> None:
@@ -108,8 +110,8 @@ async def main() -> None:
     write: Callable[..., object] = write_in_thread if kind == "thread" else write_async
     if bug in (Bug.NO_GUARD, Bug.NO_COMMIT):
         write = write_unguarded
-    if bug is Bug.RESET_KEEPS_EPOCH:
-        mock.patch.object(_steps, "_handles_of", _handles_of_any_run).start()
+    if bug is Bug.SHARED_EPOCH:
+        mock.patch.object(Positions, "begin", _begin_beside_all).start()
     temporal = await Client.connect(os.environ["TEMPORAL_ADDRESS"])
     workflows = Worker(
         temporal,

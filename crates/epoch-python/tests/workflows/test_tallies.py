@@ -186,7 +186,7 @@ def test_no_update_is_lost(site: Site, programs: Programs, languages: tuple[str,
     [
         (Bug.GRANT_IN_EACH_STEP, None, {"lost_update", "broken_hold"}),
         (Bug.NO_GUARD, faults.TERMINATE, {"late_write"}),
-        (Bug.RESET_KEEPS_EPOCH, faults.RESET_BEFORE_READ, {"late_write", "lost_update"}),
+        (Bug.SHARED_EPOCH, faults.RESET_BEFORE_READ, {"late_write", "lost_update"}),
         (Bug.NO_INTENT, faults.HANG_AFTER_COMMIT, {"second_effect"}),
         (Bug.NO_COMMIT, None, {"success_without_write"}),
     ],

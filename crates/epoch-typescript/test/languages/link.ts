@@ -5,11 +5,14 @@ import { connect } from 'node:net';
 import { createInterface } from 'node:readline';
 import { activityInfo } from '@temporalio/activity';
 import { DefaultLogger, NativeConnection, Runtime } from '@temporalio/worker';
-import type { Grant } from 'epochd';
+import { Client, type Grant } from 'epochd';
 import pg from 'pg';
 
 /** Names a point that the step has reached, and waits until the test lets the step go on. */
 export type Reach = (point: string) => Promise<unknown>;
+
+/** Whether the package is newer than the last release. */
+export const isNew = !('reissue' in Client.prototype);
 
 Runtime.install({ logger: new DefaultLogger('ERROR') });
 export const connection = await NativeConnection.connect({ address: process.env.TEMPORAL_ADDRESS });

@@ -3,7 +3,7 @@
 import { Worker } from '@temporalio/worker';
 import { connect } from 'epochd';
 import { fenceActivities } from 'epochd/temporal';
-import { connection, linked, pool } from './link.js';
+import { connection, isNew, linked, pool } from './link.js';
 
 const [taskQueue = '', name] = process.argv.slice(2);
 const client = connect();
@@ -28,5 +28,5 @@ const worker = await Worker.create({
   interceptors: { activity: [fenceActivities] },
   maxConcurrentActivityTaskExecutions: 1,
 });
-console.log(`ready ${String('resume' in client)}`);
+console.log(`ready ${String(isNew)}`);
 await worker.run();
