@@ -137,8 +137,8 @@ export class Client {
     const ambient = request.attempt ? undefined : ambientDelivery();
     const given = request.attempt ?? this.#settings.attempt;
     const delivery = ambient ?? (given && deliveryOf(given, options));
-    if (delivery) delivery.isUsed = true;
-    if (!step) delivery?.use(cluster, request.scope);
+    if (step) delivery?.resume();
+    else delivery?.use(cluster, request.scope);
     if (delivery?.state === 'failed' || delivery?.deadline?.signal.aborted) throw await delivery.refusal(cluster);
     if (delivery?.state === 'returned') refuseLeftoverWork(delivery);
     if (!request.attempt && !ambient) refuseLeftoverWork();

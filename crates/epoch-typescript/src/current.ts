@@ -13,7 +13,7 @@ interface Registry {
 }
 
 /** All copies of the package in a process share one registry. Raise the key's number if `Lease` changes. */
-const REGISTRY = Symbol.for('epochd.registry.1');
+const REGISTRY = Symbol.for('epochd.registry.2');
 const { blocks, leases } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY] ??= {
   blocks: new AsyncLocalStorage(),
   leases: new WeakMap(),
@@ -24,7 +24,7 @@ const { blocks, leases } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY] 
  * `UsageError` if there is none.
  *
  * Behind a shared queue, the result can be another job's grant, so prefer to pass the grant explicitly. This
- * function and unbound clients warn once if the process has run jobs concurrently. With a `scope`, as in
+ * function warns once if the process has run jobs concurrently. With a `scope`, as in
  * `FencedSaver`, the warning comes only if two jobs had that scope. This function does not warn of the grant of
  * `withWorkflowGrant`, so call it before the activity queues any work.
  */

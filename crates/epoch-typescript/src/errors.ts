@@ -172,7 +172,7 @@ export class Superseded extends Refused {
 export class AttemptReplaced extends Superseded {
   protected static override readonly kinds = ['AttemptReplaced', ...Superseded.kinds];
   declare readonly _AttemptReplaced: never;
-  /** The higher attempt's number. In a step it is known only if `resume` throws the error. */
+  /** The higher attempt's number. It is undefined for a step that is over. */
   readonly replacedBy = this.detail.replaced_by as number | undefined;
 }
 

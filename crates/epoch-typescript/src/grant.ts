@@ -153,6 +153,7 @@ export class Grant {
     } catch (error) {
       this.#throw(await this.#hold.explain(await endingOf(this.#hold, error)));
     }
+    if (this.#hold.isStep) await this.#hold.confirmStep();
     const ending = this.#ending();
     return ending ? this.#throw(await this.#hold.explain(ending)) : result;
   }
@@ -263,6 +264,7 @@ export class Grant {
     // `await using` reads this property where the block begins.
     if (#hold in this) this.#hold.keepProcessRunning();
     return async () => {
+      if (this.#hold.isStep) await this.#hold.confirmStep();
       await this.#end();
       const ending = this.#ending();
       if (!ending) requireAnswers(this.#hold);

@@ -2,7 +2,7 @@
 // transaction is open.
 
 import type { Delivery } from './attempts/delivery.js';
-import { replacementFor } from './attempts/replacement.js';
+import { ASK_MS, replacementFor } from './attempts/replacement.js';
 import type { TaskAttempt } from './attempts/task.js';
 import { after } from './clock.js';
 import type { Cluster } from './cluster.js';
@@ -126,6 +126,11 @@ export class Hold implements Lease {
     return this.#session.follow(refusedEpoch);
   }
 
+  /** Asks whether a step is still wanted, if its end is about to complete a job's attempt. */
+  async confirmStep(): Promise<void> {
+    if (this.#delivery && !this.loss()) await this.#session.follow(this.epoch, ASK_MS);
+  }
+
   certificate(): string {
     return this.#session.certificate;
   }
@@ -204,6 +209,8 @@ export class Hold implements Lease {
   async explain(error: unknown): Promise<unknown> {
     if (!this.isStep) return this.#delivery ? this.#delivery.explain(this.#session.cluster, error) : error;
     const loss = this.#session.loss();
+    // Before it has an epoch, a step's error is the answer to its resume.
+    this.#tellAttempt(this.epoch === 0 ? error : loss);
     const isPlainLoss = error instanceof GrantLost && !(error instanceof AttemptReplaced);
     if (!isPlainLoss || !(loss instanceof AttemptReplaced)) return error;
     return error === this.#refusal || error.detail.scope === this.scope ? replacementFor(loss, error) : error;
@@ -276,6 +283,12 @@ export class Hold implements Lease {
       this.#review();
     }
     if (this.state === 'closing') await this.closed;
+  }
+
+  /** Tells the enclosing attempt that it was replaced, if the step has its number and `cause` names a higher one. */
+  #tellAttempt(cause: unknown): void {
+    const isOwn = this.#session.step?.attempt === this.attempt?.attempt;
+    if (isOwn && cause instanceof AttemptReplaced && cause.replacedBy) this.#delivery?.replaceStep(cause.replacedBy);
   }
 
   #review(): void {

@@ -26,6 +26,7 @@
 // | Workflows | `workflow/` runs in Temporal's sandbox, and holds a grant across a workflow's activities. |
 // | Scope templates | `scope.ts` |
 // | Guarded writes | `postgres/`, with one file or more for each driver in `postgres/drivers/`. |
+// | Rules of a write | A barrier in its database (`postgres/barriers.ts`), and one action for each intent (`postgres/intents.ts`). |
 // | Gateways | `gateway/` fences HTTP (`gateway/fetch.ts`) and MCP tool calls (`gateway/mcp.ts`). |
 // | Resources | `verifier/` verifies certificates, and has the fencing rule. |
 // | LangGraph | `langgraph/` is the checkpointer. |

@@ -46,8 +46,8 @@ export interface Lease {
   answer(challenge: string): Promise<string>;
   /** The trust bundles as JSON, as `epochctl key bundle` prints them. */
   fetchChain(): Promise<string>;
-  /** The cached trust bundles, if any are known. A lease from an older copy of the package lacks the method. */
-  currentChain?(): Promise<ChainDocuments | undefined>;
+  /** The cached trust bundles, if any are known. */
+  currentChain(): Promise<ChainDocuments | undefined>;
 
   /** Reads the clock, and returns the loss if the grant is lost. The block's end counts as a loss. */
   loss(): GrantLost | undefined;
@@ -61,10 +61,7 @@ export interface Lease {
    * a step that goes on under a higher epoch: repeat the call then. Otherwise the refusal stands.
    */
   follow(refusedEpoch: number): Promise<boolean>;
-  /**
-   * Tells the grant's attempt that a guard replayed a write, or that the write may have taken effect. A lease from
-   * an older copy of the package lacks the method.
-   */
+  /** Tells the grant's attempt that a guard replayed a write, or that the write may have taken effect. */
   recordWrite(intent: string, isReplayed: boolean): void;
   /** Keeps the scope held until `ended` settles, even after the block's end. `end` does not wait for `ended`. */
   keepFor(ended: Promise<unknown>): void;

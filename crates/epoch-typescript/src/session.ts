@@ -151,15 +151,15 @@ export class Session implements Certified {
   }
 
   /** Moves a step to its run's current epoch. Resolves to whether it is known to go on above `endedEpoch`. */
-  async follow(endedEpoch: number): Promise<boolean> {
+  async follow(endedEpoch: number, deadlineMs?: number): Promise<boolean> {
     const { signal } = this.#over;
     if (!this.step || this.loss() || signal.aborted) return false;
     if (this.epoch > endedEpoch) return true;
     try {
-      this.#adopt(await this.cluster.call<Resumed>(resumeCall(this.step, { follow: true }), { signal }));
+      this.#adopt(await this.cluster.call<Resumed>(resumeCall(this.step, { follow: true }), { signal, deadlineMs }));
       return this.epoch > endedEpoch;
     } catch (error) {
-      const loss = lossFor(error);
+      const loss = this.cell.readRefusal(error);
       if (loss) this.#lose(loss);
       return false;
     }
@@ -348,7 +348,7 @@ export class Session implements Certified {
 
   #lose(loss: Loss): void {
     if (!this.#keepalives) return;
-    this.#loss = loss === 'replaced' ? stepReplaced(this.step as Step) : this.#errorFor(loss);
+    this.#loss = loss === 'replaced' ? stepReplaced(this.step as Step, this.cell.replacedBy) : this.#errorFor(loss);
     this.stop(this.#loss);
     this.onLoss();
   }

@@ -17,8 +17,7 @@ export class Delivery {
    * The state of the job's function. An attempt that is only named in options has no function, and stays `running`.
    */
   state: 'running' | 'returned' | 'failed' = 'running';
-  /** Whether the attempt has requested or resumed a grant. */
-  isUsed = false;
+  #hasResumed = false;
   /** A higher attempt that a grant has discovered. It is kept even if the job swallows the error. */
   #replaced: { task: string; by: number } | undefined;
   /** The clusters from which this attempt has requested a grant. */
@@ -32,6 +31,11 @@ export class Delivery {
     readonly attempt: TaskAttempt,
     readonly deadline?: Deadline,
   ) {}
+
+  /** Whether the attempt has requested or resumed a grant. */
+  get isUsed(): boolean {
+    return this.#clusters.size > 0 || this.#hasResumed;
+  }
 
   // The next three methods exist only if another job may have the same task name. See `bullmq/ambiguous.ts`.
 
@@ -52,6 +56,16 @@ export class Delivery {
   use(cluster: Cluster, scope: string): void {
     this.#clusters.add(cluster);
     this.#tasks.add((this.attemptFor?.(scope) ?? this.attempt).task);
+  }
+
+  /** Records that the attempt resumes a grant. The cluster orders a step's attempts without their task. */
+  resume(): void {
+    this.#hasResumed = true;
+  }
+
+  /** Records that a step which has this attempt's number was replaced by a higher attempt. */
+  replaceStep(by: number): void {
+    this.#replaced ??= { task: this.attempt.task, by };
   }
 
   /**

@@ -6,7 +6,7 @@ import { AttemptReplaced, EpochError, Refused } from '../errors.js';
 import { describeAttempt, type TaskAttempt } from './task.js';
 
 /** The look-up's deadline, which outlasts a leader election. An outage delays the job's outcome by this long. */
-const ASK_MS = 3000;
+export const ASK_MS = 3000;
 
 /** Returns the task's highest attempt, or 0 if the cluster knows none. The read is linearizable. */
 export async function highestAttempt(cluster: Cluster, task: string): Promise<number> {

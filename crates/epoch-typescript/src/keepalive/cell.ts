@@ -10,8 +10,8 @@ const BY_REASON = new Map<unknown, Loss>([
   ['EPOCH_SUPERSEDED', 'superseded'],
   ['ATTEMPT_REPLACED', 'replaced'],
 ]);
-const [END_MS, CAUSE, PROGRESS, EPOCH] = [0, 1, 2, 3];
-const BYTES = 4 * 8;
+const [END_MS, CAUSE, PROGRESS, EPOCH, REPLACED_BY] = [0, 1, 2, 3, 4];
+const BYTES = 5 * 8;
 
 /** Returns the loss that the cluster reports by refusing a holder's call with `error`. */
 export function lossFor(error: unknown): Loss | undefined {
@@ -45,6 +45,18 @@ export class LeaseCell {
 
   set epoch(epoch: number) {
     this.#store(EPOCH, epoch);
+  }
+
+  /** The higher attempt that has replaced a step, if the cluster has named one. */
+  get replacedBy(): number | undefined {
+    return this.#load(REPLACED_BY) || undefined;
+  }
+
+  /** Returns the loss that a refused follow reports, and keeps the higher attempt that it names. */
+  readRefusal(error: unknown): Loss | undefined {
+    const loss = lossFor(error);
+    if (loss === 'replaced') this.#store(REPLACED_BY, Number((error as EpochError).detail.attempt ?? 0));
+    return loss;
   }
 
   loss(nowMs: number): Loss | undefined {

@@ -4,7 +4,7 @@ import { createHash } from 'node:crypto';
 import { EpochError } from '../errors.js';
 import { call, type Limits } from '../transport/call.js';
 import type { Call } from '../transport/pool.js';
-import { LeaseCell, type Loss, lossFor } from './cell.js';
+import { LeaseCell, type Loss } from './cell.js';
 import type { Link } from './link.js';
 import type { Listener, Notice } from './losses.js';
 
@@ -189,7 +189,7 @@ export class Renewal implements Listener {
       this.#cell.epoch = epoch;
       this.schedule.followed(this.terms.key);
     } catch (error) {
-      const loss = lossFor(error);
+      const loss = this.#cell.readRefusal(error);
       if (!loss) throw error;
       this.#lose(loss);
     }

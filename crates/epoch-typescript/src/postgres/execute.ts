@@ -81,7 +81,7 @@ async function inBatch(
     return !lease.loss();
   };
   const sent = inTurn(lease, db, async () => {
-    const chain = await lease.currentChain?.();
+    const chain = await lease.currentChain();
     if (chain && new Courier(db, lease.guardSchema).isDue(chain, { commits: true })) return undefined;
     const admission = admissionAtOnce(lease, db, write);
     if (!admission || isTaken(lease, write, db)) return undefined;

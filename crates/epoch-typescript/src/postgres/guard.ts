@@ -282,7 +282,7 @@ export class Guard {
    * transaction has begun.
    */
   async #deliverBundles(): Promise<boolean> {
-    const chain = await this.#lease.currentChain?.();
+    const chain = await this.#lease.currentChain();
     const commits = this.#circumstances.isEmpty === true;
     if (!chain || !this.#courier.isDue(chain, { commits })) return false;
     const imported = await this.#courier.deliver(this.#query, chain, { commits });

@@ -174,7 +174,7 @@ test('a higher attempt or a later step stops a lower one, which cannot come back
     client.withResumed(handle, FIRST, (g) => g.attempt),
   );
   assert.deepEqual([attempt, (await lossOf(stuck)).name], [2, 'AttemptReplaced']);
-  await assert.rejects(stuck.run(() => undefined), REPLACED);
+  await assert.rejects(stuck.run(() => undefined), { ...REPLACED, replacedBy: 2 });
   await assert.rejects(client.resume(handle, { step: 1, attempt: 1 }), { ...REPLACED, replacedBy: 2 });
   await using later = await client.resume(handle, { step: 2 });
   await assert.rejects(client.resume(handle, { step: 1, attempt: 3 }), REPLACED);
@@ -189,6 +189,16 @@ test("a stuck attempt that has not heard of its loss neither writes the record n
   await assert.rejects(writes.putRecord('draft'), REPLACED);
   await releases.release();
   assert.deepEqual([(await client.getRecord(scope)).text, await isHeld(scope)], ['final', true]);
+});
+
+test("a step's replaced attempt fails its job, even if it has not heard of that, and swallows the error", async () => {
+  const { scope, handle } = await detached();
+  await using paused = unaware();
+  const retry = () => client.withResumed(handle, { step: 1, attempt: 2 }, () => undefined);
+  for (const when of ['during its block', 'before its resume']) {
+    const job = withAttempt({ task: scope, attempt: 1 }, () => paused.withResumed(handle, FIRST, retry).catch(String));
+    await assert.rejects(job, { ...REPLACED, replacedBy: 2 }, when);
+  }
 });
 
 for (const keepalive of ['thread', 'timers'] as const) {

@@ -117,12 +117,12 @@ test('a wrong program or option is named', async (t) => {
 test('a replaced attempt learns which write was refused, and a reset forgets the attempts', async () => {
   await using db = await database('attempts');
   await cluster.installGuard(db.url);
-  const replaced = client.withGrant('x', { task: 'job', attempt: 1 }, async (g) => {
+  const replaced = client.withGrant('x', { task: 'job', attempt: 1, barriers: [db.pool] }, async (g) => {
     await db.write(g);
     assert.equal(await client.withGrant('x', { task: 'job', attempt: 2, barriers: [db.pool] }, db.write), true);
     await db.write(g);
   });
   await assert.rejects(replaced, { name: 'AttemptReplaced', intent: 'once', intentRecorded: true, recorded: true });
   await cluster.reset();
-  assert.equal(await client.withGrant('x', { task: 'job', attempt: 1 }, db.write), false);
+  assert.equal(await client.withGrant('x', { task: 'job', attempt: 1, barriers: [db.pool] }, db.write), false);
 });

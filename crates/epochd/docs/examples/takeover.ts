@@ -7,12 +7,11 @@ import pg from 'pg';
 const url = process.env.DATABASE_URL;
 if (!url) throw new Error('set DATABASE_URL to an empty PostgreSQL database');
 const pool = new pg.Pool({ connectionString: url });
-const client = connect();
+const client = connect({ barriers: [pool] }); // each grant first shuts out earlier holders there
 
 async function writeReport(worker: string, research: () => Promise<string>) {
   try {
     await client.withGrant('reports/note', { wait: '30s' }, async (g) => {
-      await g.advance(pool); // the barrier: no earlier holder writes from here on
       console.log(`${worker} holds ${g.scope}`);
       const body = await research();
       const upsert = "INSERT INTO report VALUES ('note', $1) ON CONFLICT (id) DO UPDATE SET body = $1";
