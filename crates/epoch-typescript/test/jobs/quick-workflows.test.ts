@@ -2,10 +2,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { currentGrant, type Grant } from 'epochd';
+import { activityInfo } from '@temporalio/activity';
+import { currentGrant, type Grant, GrantLost } from 'epochd';
 import { until } from '../support/cluster.js';
 import { warningsWith } from '../support/warnings.js';
-import { Hang, outcomeOf, pool, stateOf, story } from './workflows.js';
+import { Hang, outcomeOf, pool, running, type Running, stateOf, story } from './workflows.js';
 
 test('two workflows that read in one activity and write in the next lose no update', async (t) => {
   const hang = new Hang(t);
@@ -51,6 +52,41 @@ test('after a terminate, the next run replaces the zombie', async (t) => {
   await (await run(['next'])).result();
   t.diagnostic(`from starting the next run until its first step runs: ${(heldMs - startMs).toFixed(0)} ms`);
   await until(() => zombie.signal.aborted);
-  assert.equal(await outcomeOf(write('zombie', zombie)), 'Superseded');
+  await assert.rejects(write('zombie', zombie), GrantLost);
   assert.deepEqual([await stored(), await refusals()], [['next'], ['EPOCH_SUPERSEDED']]);
+});
+
+test("a step's stuck attempt does not write after its retry and the next step", async (t) => {
+  const hang = new Hang<Running>(t);
+  const { serve, run, write, stored, refusals } = story(t);
+  await serve({
+    draft: async () => void (await (activityInfo().attempt === 1 ? hang.wait(running()) : write('draft'))),
+    final: async () => void (await write('final')),
+  });
+  const workflow = await run(['draft', 'final', 'await signal']);
+  const stuck = await hang.reached();
+  await stuck.retry();
+  await until(async () => (await stored()).length === 2);
+  assert.equal(await outcomeOf(write('late', stuck.g)), 'AttemptReplaced');
+  await workflow.signal('go');
+  await workflow.result();
+  assert.deepEqual([await stored(), await refusals()], [['draft', 'final'], ['EPOCH_SUPERSEDED']]);
+});
+
+test('a step goes on while the one beside it is retried', async (t) => {
+  const [first, second] = [new Hang<Running>(t), new Hang<Running>(t)];
+  const { serve, run, write, stored } = story(t);
+  await serve({ first: () => first.wait(running()), second: () => second.wait(running()) });
+  const workflow = await run([['first', 'second']]);
+  const [stuck, beside] = [await first.reached(), await second.reached()];
+  assert.equal(stuck.g.epoch, beside.g.epoch);
+  await stuck.retry();
+  const retry = await first.reached();
+  assert.equal(await outcomeOf(write('late', stuck.g)), 'AttemptReplaced');
+  await write('beside', beside.g);
+  await write('retry', retry.g);
+  assert.deepEqual([await stored(), beside.g.epoch, beside.g.lost], [['beside', 'retry'], retry.g.epoch, false]);
+  first.end();
+  second.end();
+  await workflow.result();
 });

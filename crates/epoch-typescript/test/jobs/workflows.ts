@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { resolve } from 'node:path';
 import type { TestContext } from 'node:test';
+import { activityInfo, ApplicationFailure } from '@temporalio/activity';
 import type { WorkflowHandle, WorkflowOptions } from '@temporalio/client';
 import proto from '@temporalio/proto';
 import { bundleWorkflowCode, DefaultLogger, NativeConnection, Runtime } from '@temporalio/worker';
@@ -65,6 +66,17 @@ export class Hang<T = void> {
     this.#isOver = true;
   }
 }
+
+/** Returns the calling step's grant, and two ways for Temporal to move on without telling the attempt. */
+export function running() {
+  const { taskToken } = activityInfo();
+  return {
+    g: currentGrant(),
+    retry: () => temporalClient.activity.fail(taskToken, ApplicationFailure.retryable('the attempt hangs')),
+    giveUp: () => temporalClient.activity.fail(taskToken, ApplicationFailure.nonRetryable('the attempt hangs')),
+  };
+}
+export type Running = ReturnType<typeof running>;
 
 /** Returns the name of the error with which `work` fails, or "done". */
 export function outcomeOf(work: Promise<unknown>): Promise<string> {

@@ -28,7 +28,7 @@ const worker = await Worker.create({
   connection: await NativeConnection.connect({ address: setting('TEMPORAL_ADDRESS') }),
   taskQueue: setting('TASK_QUEUE'),
   activities,
-  plugins: [epochdPlugin()],
+  plugins: [epochdPlugin({ barriers: [pool] })],
   // A second poll would take the retry into the paused process.
   maxConcurrentActivityTaskExecutions: 1,
 });

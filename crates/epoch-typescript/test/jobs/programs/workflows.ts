@@ -14,7 +14,7 @@ import {
 import { connect } from 'epochd';
 import { withWorkflowGrant, type WorkflowGrantOptions } from 'epochd/workflow';
 
-/** An activity's name, `local` and a name, names that run side by side, or a word of `perform`. */
+/** An activity's name, `local` or `try` and a name, names that run side by side, or a word of `perform`. */
 type Step = string | string[];
 
 export interface Plan {
@@ -38,6 +38,7 @@ async function perform(plan: Plan, step: Step, input: unknown): Promise<unknown>
   if (step === 'nest another') return block({ ...plan, scope: `${plan.scope}/inner`, steps: ['inner'] });
   if (step === 'plain grant') return client.withGrant(plan.scope, () => input);
   if (step === 'await signal') return signalled().then(() => input);
+  if (step.startsWith('try ')) return perform(plan, step.slice('try '.length), input).catch(() => input);
   const options = { ...OPTIONS, ...plan.activity };
   if (step.startsWith('local ')) return scheduleLocalActivity(step.slice('local '.length), [input], options);
   return scheduleActivity(step, [input], options);

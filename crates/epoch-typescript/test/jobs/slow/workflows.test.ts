@@ -4,19 +4,19 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Client as McpClient } from '@modelcontextprotocol/sdk/client/index.js';
 import { StreamableHTTPClientTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
-import { activityInfo, CompleteAsyncError, type Context } from '@temporalio/activity';
+import { activityInfo, ApplicationFailure, CompleteAsyncError, type Context } from '@temporalio/activity';
 import type { WorkflowHandle } from '@temporalio/client';
 import { bundleWorkflowCode, Worker } from '@temporalio/worker';
-import { currentGrant, type Grant } from 'epochd';
+import { currentGrant, type Grant, GrantLost } from 'epochd';
 import { fenceTools } from 'epochd/gateway';
 import { type ActivityFence, epochdPlugin, fenceActivities } from 'epochd/temporal';
 import { serve as serveHttp, startGatewayWith } from '../../gateway/servers.js';
 import { client, nodes, pin, subject } from '../../postgres/stage.js';
 import { until } from '../../support/cluster.js';
 import { start as startProcess } from '../stage.js';
-import { address, temporalClient } from '../temporal.js';
+import { address, namespace, service } from '../temporal.js';
 import { failureOf, Hang, logged, logger, outcomeOf, pool, reset, scheduledBy, stateOf, story } from '../workflows.js';
-import { activityPollers, addTask, resetTo, workflowBundle, workflowsPath } from '../workflows.js';
+import { activityPollers, addTask, resetTo, running, type Running, workflowBundle, workflowsPath } from '../workflows.js';
 
 const epoch = () => Promise.resolve(currentGrant().epoch);
 const isHeld = async (scope: string) => (await stateOf(scope)).held;
@@ -38,14 +38,14 @@ test('a replaced run', async (all) => {
       const zombie = await hang.reached();
       const next = way.includes('retry') ? first : await reset(first, way.includes('start') ? 0 : 2);
       assert.ok(Number(await next.result()) > zombie.epoch);
-      assert.equal(await outcomeOf(write('zombie', zombie)), 'Superseded');
+      await assert.rejects(write('zombie', zombie), GrantLost);
       assert.deepEqual([await stored(), await refusals(), await isHeld(scope)], [['new'], ['EPOCH_SUPERSEDED'], false]);
       assert.equal(reads, way.includes('into') ? 1 : 2);
       await Worker.runReplayHistory({ workflowBundle }, await next.fetchHistory());
     });
   }
 
-  await all.test('after a reset, parallel and local steps share one reissue, which raises the barrier', async (t) => {
+  await all.test('after a reset, parallel and local steps start again, and raise the barrier', async (t) => {
     const { serve, run, fence } = story(t);
     await serve({ epoch });
     const first = await run(['epoch', ['epoch', 'epoch', 'local epoch'], 'await signal']);
@@ -53,31 +53,52 @@ test('a replaced run', async (all) => {
     const [before] = await fence();
     const next = await reset(first, 2);
     await next.signal('go');
-    const epochs: unknown = await next.result();
-    const [after] = await fence();
-    assert.deepEqual([epochs, after === before], [[after, after, after], false]);
-    assert.equal((await scheduledBy(next)).filter((type) => type === 'epochd.reissue').length, 1);
+    const epochs = (await next.result()) as number[];
+    assert.deepEqual([epochs.length, await fence()], [3, [Math.max(...epochs)]]);
+    assert.ok(Math.min(...epochs) > Number(before));
   });
 
-  await all.test('a reset that repeats a reissue takes another epoch', async (t) => {
-    const [hang, reissuing] = [new Hang<Grant>(t), new Hang(t)];
-    const { serve, run, write } = story(t);
-    let issues = 0;
+  await all.test("a reset that copies a pending step ends the old run's later ones", async (t) => {
+    const [first, second] = [new Hang(t), new Hang<Grant>(t)];
+    const { serve, run, write, refusals } = story(t);
+    const again = new Hang(t);
+    let calls = 0;
+    await serve({ first: () => (calls++ === 0 ? first : again).wait(), second: () => second.wait(currentGrant()) });
+    const old = await run(['first', 'second']);
+    await first.reached();
+    const duringFirst = await addTask(old);
+    first.end();
+    const zombie = await second.reached();
+    await resetTo(old, duringFirst);
+    await again.reached();
+    await assert.rejects(write('zombie', zombie), GrantLost);
+    assert.deepEqual(await refusals(), ['EPOCH_SUPERSEDED']);
+  });
+
+  await all.test('a late resume after a reset does not bring a revoked grant back', async (t) => {
+    const [hang, late] = [new Hang<Grant>(t), new Hang(t)];
+    const { id, scope, serve, run, write, stored } = story(t);
+    let isNextLate = false;
     const barriers = async () => {
-      if (issues++ > 0) await reissuing.wait();
+      if (isNextLate) {
+        isNextLate = false;
+        await late.wait();
+      }
       return [pool];
     };
-    await serve({ stuck: () => hang.wait(currentGrant()) }, { plugins: [epochdPlugin({ client, barriers })] });
-    const first = await run(['stuck']);
-    await hang.reached();
-    const second = await reset(first, 1);
-    await reissuing.reached();
-    const duringReissue = await addTask(second);
-    reissuing.end();
+    const activities = { epoch, stuck: () => hang.wait(currentGrant()), other: () => write('other').then(epoch) };
+    await serve(activities, { plugins: [epochdPlugin({ client, barriers })] });
+    const first = await run(['epoch', 'stuck']);
     const zombie = await hang.reached();
-    await resetTo(second, duringReissue);
-    assert.ok((await hang.reached()).epoch > zombie.epoch);
-    assert.equal(await outcomeOf(write('zombie', zombie)), 'Superseded');
+    isNextLate = true;
+    const next = await reset(first, 2);
+    await late.reached();
+    await nodes.epochctl('revoke', scope);
+    await (await run(['other'], {}, { workflowId: `${id}/other` })).result();
+    late.end();
+    assert.match(await failureOf(next), /^GrantLost: .*stale/);
+    await assert.rejects(write('zombie', zombie), GrantLost);
+    assert.deepEqual([await stored(), await isHeld(scope)], [['other'], false]);
   });
 
   await all.test('a reset into a block whose grant is gone fails, because its read is stale', async (t) => {
@@ -280,28 +301,70 @@ test('a waiting run', async (all) => {
 });
 
 test("a step's stuck attempt", async (all) => {
-  for (const hasIntent of [true, false]) {
-    await all.test(`has no late effect, ${hasIntent ? 'with' : 'without'} an intent`, async (t) => {
-      const hang = new Hang<Grant>(t);
-      const { id, serve, run, insert, stored } = story(t);
-      const write = (g: Grant, body: string) =>
-        g.transaction(pool, { intent: hasIntent ? g.taskIntent() : undefined }, async (tx, { replayed }) => {
-          if (!replayed) await tx.query(insert(body));
-        });
-      await serve({
-        step: () => (activityInfo().attempt === 1 ? hang.wait(currentGrant()) : write(currentGrant(), 'retry')),
-      });
-      const workflow = await run(['step', 'await signal']);
-      const stuck = await hang.reached();
-      // Temporal moves on to a retry, and the worker knows of no deadline that could stop the first attempt.
-      await temporalClient.activity.fail({ workflowId: id, activityId: '2' }, new Error('given up'));
-      await until(async () => (await stored()).length > 0);
-      assert.equal(await outcomeOf(write(stuck, 'late')), 'AttemptReplaced');
-      await workflow.signal('go');
-      await workflow.result();
-      assert.deepEqual(await stored(), ['retry']);
+  await all.test('is refused if it was given up, while the step beside it goes on', async (t) => {
+    const [stuck, beside] = [new Hang<Running>(t), new Hang<Running>(t)];
+    const { serve, run, write, stored, refusals, fence } = story(t);
+    await serve({ stuck: () => stuck.wait(running()), beside: () => beside.wait(running()) });
+    const workflow = await run([['try stuck', 'beside']]);
+    const [late, other] = [await stuck.reached(), await beside.reached()];
+    const shared = late.g.epoch;
+    await late.giveUp();
+    await until(async () => (await fence())[0] !== shared);
+    await assert.rejects(write('late', late.g), GrantLost);
+    await write('beside', other.g);
+    beside.end();
+    await workflow.result();
+    assert.deepEqual([await stored(), await refusals()].map((each) => each[0]), ['beside', 'EPOCH_SUPERSEDED']);
+    assert.deepEqual((await scheduledBy(workflow)).slice(1, -1), ['stuck', 'beside', 'epochd.fence']);
+    await Worker.runReplayHistory({ workflowBundle }, await workflow.fetchHistory());
+  });
+
+  await all.test('is refused after the next step, if it was given up', async (t) => {
+    const stuck = new Hang<Running>(t);
+    const { serve, run, write, stored } = story(t);
+    await serve({ stuck: () => stuck.wait(running()), undo: () => write('undone').then(epoch) });
+    await run(['try stuck', 'undo', 'await signal']);
+    const late = await stuck.reached();
+    await late.giveUp();
+    await until(async () => (await stored()).length > 0);
+    assert.equal(await outcomeOf(write('late', late.g)), 'AttemptReplaced');
+    assert.deepEqual(await stored(), ['undone']);
+  });
+
+  await all.test("is fenced by a local activity's retry, which has no task intent", async (t) => {
+    const hang = new Hang<Grant>(t);
+    const { serve, run, write, stored, fence } = story(t);
+    await serve({ stuck: () => hang.wait(currentGrant()) });
+    const workflow = await run(['local stuck'], { activity: { startToCloseTimeout: '3s' } });
+    const [late, retry] = [await hang.reached(), await hang.reached()];
+    assert.ok(Number((await fence())[0]) > late.epoch);
+    await assert.rejects(write('late', late), GrantLost);
+    assert.throws(() => retry.taskIntent(), { name: 'UsageError', message: /business key/ });
+    await workflow.terminate();
+    assert.deepEqual(await stored(), []);
+  });
+
+  await all.test('does not fail the attempt that follows an activity reset', async (t) => {
+    const [stuck, retry] = [new Hang<Running>(t), new Hang<number>(t)];
+    const { id, serve, run } = story(t);
+    let calls = 0;
+    await serve({
+      async step() {
+        if (calls++ > 0) return retry.wait(activityInfo().attempt);
+        await stuck.wait(running());
+        throw ApplicationFailure.nonRetryable('late');
+      },
     });
-  }
+    // Only a reset during the back-off gives the next attempt the number 1.
+    const workflow = await run(['step'], { activity: { retry: { initialInterval: '1h' } } });
+    await (await stuck.reached()).retry();
+    await service.resetActivity({ namespace, execution: { workflowId: id }, id: '2' });
+    assert.equal(await retry.reached(), 1);
+    stuck.end();
+    await until(() => logged.some((line) => line.includes('not reported') && line.includes(id)));
+    retry.end();
+    await workflow.result();
+  });
 
   await all.test('has no second effect if it has committed under its intent', async (t) => {
     const hang = new Hang(t);
@@ -333,16 +396,23 @@ test('equal tool calls in two steps are two actions, and in a retry one', async 
   });
   const flags = [`--upstream=${upstream}/mcp`, '--mcp', `--ledger=${nodes.folder}/tools.db`, '--scope-prefix=reports/'];
   const url = await startGatewayWith({ ...nodes.env, EPOCH_PIN: pin }, flags);
-  const mail = fenceTools(new McpClient({ name: 'agent', version: '1' }));
+  const mail = new McpClient({ name: 'agent', version: '1' });
   await mail.connect(new StreamableHTTPClientTransport(new URL(`${url}/mcp`)));
   t.after(() => mail.close());
   const { serve, run } = story(t);
-  const send = async () => {
-    await fenceTools(mail, { grant: currentGrant() }).callTool({ name: 'send', arguments: { to: 'ada' } });
+  const call = { name: 'send', arguments: { to: 'ada' } };
+  let kept = mail;
+  const sending = (viewOf: () => McpClient) => async () => {
+    await viewOf().callTool(call);
     if (activityInfo().attempt === 1) throw new Error('the step fails after its call');
   };
-  await serve({ send }, { plugins: [epochdPlugin({ client, barriers: () => [mail] })] });
-  await (await run(['send', 'send'])).result();
+  const activities = {
+    send: sending(() => fenceTools(mail, { grant: currentGrant() })),
+    sendUnbound: sending(() => (kept = fenceTools(mail))),
+    useKept: () => kept.callTool(call).then(() => 'sent', String),
+  };
+  await serve(activities, { plugins: [epochdPlugin({ client, barriers: () => [mail] })] });
+  assert.match(String(await (await run(['send', 'sendUnbound', 'useKept'])).result()), /Bind each client/);
   assert.equal(sent, 2);
 });
 
