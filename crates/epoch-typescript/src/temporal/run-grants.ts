@@ -5,7 +5,7 @@
 
 import { ApplicationFailure, CompleteAsyncError, Context } from '@temporalio/activity';
 import type { Client } from '../client.js';
-import { AttemptReplaced, ScopeHeld, UsageError } from '../errors.js';
+import { AttemptReplaced, ScopeHeld } from '../errors.js';
 import type { GrantOptions } from '../options.js';
 import { checkScope } from '../values.js';
 import { ACQUIRE, FENCE, type Issued, RELEASE, type Release, type Terms } from '../workflow/wire.js';

@@ -60,8 +60,8 @@ test("a step's stuck attempt does not write after its retry and the next step", 
   const hang = new Hang<Running>(t);
   const { serve, run, write, stored, refusals } = story(t);
   await serve({
-    draft: async () => void (await (activityInfo().attempt === 1 ? hang.wait(running()) : write('draft'))),
-    final: async () => void (await write('final')),
+    draft: () => (activityInfo().attempt === 1 ? hang.wait(running()) : write('draft').then(() => 'done')),
+    final: () => write('final').then(() => 'done'),
   });
   const workflow = await run(['draft', 'final', 'await signal']);
   const stuck = await hang.reached();
