@@ -90,8 +90,9 @@ export class Hold implements Lease {
   }
 
   get abandonment(): GrantLost | undefined {
-    // Reading the deadline's signal checks the clock, and calls `dismiss` if the time is over.
-    void this.#delivery?.deadline?.signal.aborted;
+    // Each read of the deadline's signal checks the clock.
+    const givenUp = this.#delivery?.deadline?.signal;
+    if (givenUp?.aborted && !this.#abandonment) this.dismiss(givenUp.reason as GrantLost);
     return this.#abandonment;
   }
 
@@ -206,8 +207,12 @@ export class Hold implements Lease {
   }
 
   /** Returns `AttemptReplaced` if `error` is a loss and a higher attempt or later step has begun, and else `error`. */
-  async explain(error: unknown): Promise<unknown> {
-    if (!this.isStep) return this.#delivery ? this.#delivery.explain(this.#session.cluster, error) : error;
+  explain(error: unknown): Promise<unknown> {
+    if (this.isStep) return Promise.resolve(this.#explainAsStep(error));
+    return this.#delivery?.explain(this.#session.cluster, error) ?? Promise.resolve(error);
+  }
+
+  #explainAsStep(error: unknown): unknown {
     const loss = this.#session.loss();
     // Before it has an epoch, a step's error is the answer to its resume.
     this.#tellAttempt(this.epoch === 0 ? error : loss);

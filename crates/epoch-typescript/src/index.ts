@@ -18,7 +18,7 @@
 // | Using a grant | The interface for users (`grant.ts`), and the interface for drivers (`lease.ts`). |
 // | Records | Reads and writes (`records.ts`), and the order of the writes (`record-order.ts`). |
 // | Certificates | `certificates.ts` replaces certificates before they expire, and when their key is retired. `trust-chain.ts` caches the trust bundles, which `postgres/courier.ts` delivers to guards. |
-// | Ending | A block's error (`ending.ts`), and the release of grants when the process exits (`holds.ts`). |
+// | Ending | A loss's error (`loss.ts`), a block's error (`ending.ts`), and the release of grants when the process exits (`holds.ts`). |
 // | Async context | The caller's grants (`current.ts`), and a warning if they may be another job's (`overlap.ts`). |
 // | Attempts | `attempts/` has task names (`attempts/task.ts`), and the context's attempt (`attempts/ambient.ts`). |
 // | A replaced attempt | `attempts/replacement.ts` detects a higher attempt, and `attempts/delivery.ts` remembers it. |

@@ -9,29 +9,23 @@ import { setMaxListeners } from 'node:events';
 import { type Certified, jwtPart } from './certificates.js';
 import { nowMs } from './clock.js';
 import type { Cluster } from './cluster.js';
-import { EpochError, GrantLost } from './errors.js';
+import { EpochError, type GrantLost } from './errors.js';
 import type { Handle } from './handle.js';
 import { HolderKey } from './holder-key.js';
 import { LeaseCell, type Loss, lossFor } from './keepalive/cell.js';
 import { Keepalives, startThread } from './keepalive/index.js';
 import type { Address } from './keepalive/keeper.js';
 import type { Held } from './keepalive/renewal.js';
+import { grantLost } from './loss.js';
 import { acquireFields, FIRST_REQUEST_ID, type Granted, Opening } from './opening.js';
 import type { GrantRequest } from './settings.js';
-import { refusalOf, resumeCall, type Resumed, type Step, stepReplaced } from './step.js';
+import { refusalOf, releaseAsStep, resumeCall, type Resumed, type Step, stepReplaced } from './step.js';
 import type { Limits } from './transport/call.js';
 import type { Answer } from './transport/try.js';
 import type { Call } from './transport/pool.js';
 import { durationMs } from './values.js';
 import { warn } from './warn.js';
 
-const CAUSES: Record<Exclude<Loss, 'replaced'>, string> = {
-  expired: 'the cluster no longer has its session',
-  lapsed: 'no keepalive was acknowledged within its TTL',
-  stalled: 'progress() was not called within its stall limit',
-  denied: 'its keepalives were denied for its TTL: the token has expired, was removed, or has no permission',
-  superseded: 'it was revoked, or followed by a higher epoch',
-};
 /**
  * The most times that the request to open a session is sent. If its answer is read late, the request is repeated to
  * renew the session.
@@ -250,7 +244,7 @@ export class Session implements Certified {
       }
       // Unless the grant is lost, retry for a whole TTL: an unanswered call may just have renewed the session.
       const deadlineMs = this.wasLost ? this.cell.endMs - nowMs() : this.ttlMs;
-      if (this.step && !(await this.#releaseAsStep(this.step))) return;
+      if (this.step && !(await releaseAsStep(this.cluster, this.step))) return;
       if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, { deadlineMs });
     } catch (error) {
       const scope = JSON.stringify(this.request.scope);
@@ -258,25 +252,6 @@ export class Session implements Certified {
     }
     // Drop the promise, because it retains the caller's async context.
     this.#opened = undefined;
-  }
-
-  /**
-   * Releases the run's grant, unless this attempt is no longer wanted. A stuck attempt may not know that yet, and must
-   * not close the session under its successor. Resolves to whether the grant is released.
-   */
-  async #releaseAsStep(step: Step): Promise<boolean> {
-    const current = await this.cluster.call<Resumed>(resumeCall(step, { follow: true })).catch((error: unknown) => {
-      if (!lossFor(error)) throw error;
-    });
-    if (!current) return false;
-    const body = { scope: step.handle.scope, epoch: current.body.grant.epoch, session_id: this.#id };
-    try {
-      await this.cluster.call({ method: 'POST', path: '/v1/release', body });
-      return true;
-    } catch (error) {
-      if (!lossFor(error)) throw error;
-      return this.#releaseAsStep(step);
-    }
   }
 
   async #start(): Promise<void> {
@@ -335,7 +310,8 @@ export class Session implements Certified {
   #keepAlive(held: Held | undefined): void {
     const { settings } = this.cluster;
     const { request, step } = this;
-    const terms = { ttlMs: this.ttlMs, cell: this.cell.buffer, held, follow: step && resumeCall(step, { follow: true }) };
+    const follow = step && resumeCall(step, { follow: true });
+    const terms = { ttlMs: this.ttlMs, cell: this.cell.buffer, held, follow };
     const waitEndMs = nowMs() + request.waitMs + settings.deadlineMs;
     this.#keepalives = new Keepalives(this.#renewalKey, settings.wantsThread, settings.fetch, () => this.#heed());
     this.#keepalives.order({ kind: 'track', ...this.address, waitEndMs, ...terms });
@@ -348,21 +324,13 @@ export class Session implements Certified {
 
   #lose(loss: Loss): void {
     if (!this.#keepalives) return;
-    this.#loss = loss === 'replaced' ? stepReplaced(this.step as Step, this.cell.replacedBy) : this.#errorFor(loss);
-    this.stop(this.#loss);
+    const held = { scope: this.request.scope, epoch: this.epoch };
+    const error =
+      loss === 'replaced'
+        ? stepReplaced(this.step as Step, this.cell.replacedBy)
+        : grantLost(held, loss, { hasThread: this.#keepalives.isInThread });
+    this.#loss = error;
+    this.stop(error);
     this.onLoss();
-  }
-
-  #errorFor(loss: keyof typeof CAUSES): GrantLost {
-    const { scope } = this.request;
-    let cause = CAUSES[loss];
-    if (loss === 'lapsed' && !this.#keepalives?.isInThread) {
-      cause += " (without keepalive: 'thread', a blocked event loop sends none)";
-    }
-    return new GrantLost(
-      `the grant of ${JSON.stringify(scope)} at epoch ${this.epoch} is lost: ${cause}; ` +
-        'stop, and save unwritten work outside the scope',
-      { reason: loss === 'superseded' ? 'EPOCH_SUPERSEDED' : 'SESSION_EXPIRED', scope, epoch: this.epoch, cause },
-    );
   }
 }

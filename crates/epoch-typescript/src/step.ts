@@ -5,8 +5,10 @@
 // grant if it is still wanted.
 
 import { createHash, randomInt } from 'node:crypto';
+import type { Cluster } from './cluster.js';
 import { AttemptReplaced, EpochError, GrantLost, upgradeStep, UsageError } from './errors.js';
 import type { Handle } from './handle.js';
+import { lossFor } from './keepalive/cell.js';
 import type { Granted } from './opening.js';
 import type { ResumeOptions } from './options.js';
 import type { Call } from './transport/pool.js';
@@ -62,16 +64,34 @@ export function resumeCall(step: Step, { follow }: { follow: boolean }): Call {
   return { method: 'POST', path: '/v1/resume', body };
 }
 
+/**
+ * Releases the run's grant, and resolves to true, unless this attempt is no longer wanted. A stuck attempt may not know
+ * that yet, and must not end the run under its successor.
+ */
+export async function releaseAsStep(cluster: Cluster, step: Step): Promise<boolean> {
+  const unlessLost = (error: unknown) => {
+    if (!lossFor(error)) throw error;
+    return undefined;
+  };
+  for (;;) {
+    const current = await cluster.call<Resumed>(resumeCall(step, { follow: true })).catch(unlessLost);
+    if (!current) return false;
+    const body = { scope: step.handle.scope, epoch: current.body.grant.epoch, session_id: step.handle.sessionId };
+    if (await cluster.call({ method: 'POST', path: '/v1/release', body }).catch(unlessLost)) return true;
+  }
+}
+
 /** Returns the id of the run that began with the handle's grant. It has the session's public hash, as in epoch-core. */
 export function runIdOf({ sessionId, epoch }: Handle): string {
   return `${createHash('sha256').update(`epochd session\0${sessionId}`).digest('base64url')}.${epoch}`;
 }
 
 /** Builds the error of an attempt that the cluster no longer wants. `replacedBy` is a higher attempt, if known. */
-export function stepReplaced({ handle: { scope }, position }: Step, replacedBy?: unknown): AttemptReplaced {
+export function stepReplaced({ handle: { scope }, position }: Step, replacedBy?: unknown): GrantLost {
   const message =
     `step ${position} of the run that holds ${JSON.stringify(scope)} is over: its retry or a later step has begun, ` +
     'or it was given up; stop, and leave the run to them. If steps run side by side, give them besideFrom';
+  // eslint-disable-next-line @typescript-eslint/no-unsafe-class-instance-assignment -- It counts as a GrantLost.
   return new AttemptReplaced(message, { reason: 'ATTEMPT_REPLACED', scope, step: position, replaced_by: replacedBy });
 }
 

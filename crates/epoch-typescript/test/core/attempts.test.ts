@@ -3,14 +3,14 @@ import { AsyncResource } from 'node:async_hooks';
 import { randomUUID } from 'node:crypto';
 import { beforeEach, describe, test } from 'node:test';
 import { CompleteAsyncError, type Context, type Info } from '@temporalio/activity';
-import { AttemptReplaced, connect, currentAttempt, type Fetch, GrantLost, Superseded, withAttempt } from 'epochd';
+import { AttemptReplaced, connect, currentAttempt, GrantLost, Superseded, withAttempt } from 'epochd';
 import { type DeliveredJob, fenceJobs } from 'epochd/bullmq';
 import { fenceActivities } from 'epochd/temporal';
 import PQueue from 'p-queue9';
 import { type Lease, RAISE_BARRIER } from '../../src/lease.js';
 import { IS_LONG, run, until } from '../support/cluster.js';
 import { Proxy } from '../support/proxy.js';
-import { client, endpoints, lossOf, nodes, program, queued, sessionsOf, stateOf } from './stage.js';
+import { client, endpoints, lossOf, nodes, program, queued, stateOf } from './stage.js';
 
 const REPLACED = { name: 'AttemptReplaced', reason: 'ATTEMPT_REPLACED', replacedBy: 3, retryable: false };
 const OUTLIVED = { name: 'UsageError', message: /has outlived attempt 1/ };

@@ -181,7 +181,7 @@ test('a higher attempt or a later step stops a lower one, which cannot come back
   await later.certify();
 });
 
-test("a stuck attempt that has not heard of its loss neither writes the record nor releases the run's grant", async () => {
+test("a stuck attempt that has not heard of its loss neither writes the record nor ends the run", async () => {
   const { scope, handle } = await detached();
   await using paused = unaware();
   const [writes, releases] = [await paused.resume(handle, FIRST), await paused.resume(handle, FIRST)];
