@@ -50,6 +50,8 @@ async fn each_end_of_a_step_sends_one_last_keepalive_and_gives_nothing_back() {
             _ => resume(&client).await,
         };
         settle().await;
+        // A regular keepalive is due at this very moment.
+        sleep(Duration::from_millis(1)).await;
         let keepalives = node.count::<KeepAliveRequest>();
         match end {
             "drop" => drop(grant),
@@ -203,7 +205,7 @@ async fn a_notice_reaches_every_step_of_its_epoch_at_once_and_no_step_of_the_nex
     node.script().epoch = 43;
     let newer = resume(&client).await;
     sleep(Duration::from_millis(1)).await;
-    node.reply::<ResumeRequest>(&[Refuse(Reason::AttemptReplaced); 2]);
+    node.reply::<ResumeRequest>(&[Refuse(Reason::AttemptReplaced)]);
     node.notify_loss(SESSION_ID, "s", 42).await;
     for step in older {
         timeout(SECOND, step.lost()).await.unwrap();
@@ -226,7 +228,7 @@ async fn a_step_follows_to_a_higher_epoch_after_a_notice_or_a_refusal_and_repeat
     step.moved_above(Epoch::new(42).unwrap()).await.unwrap();
 
     node.script().epoch = 44;
-    node.reply::<PutRecordRequest>(&[Refuse(Reason::EpochSuperseded)]);
+    node.reply::<PutRecordRequest>(&[Refuse(Reason::EpochSuperseded), Serve]);
     step.put_record("x", RecordOptions::default())
         .await
         .unwrap();

@@ -5,7 +5,7 @@ mod settle;
 use std::path::PathBuf;
 
 use epoch_client::Client;
-use epoch_core::{Epoch, GrantHandle, Scope};
+use epoch_core::{Epoch, GrantHandle, Reason, Scope};
 use epoch_proto::v1;
 
 use crate::args::{Globals, Redacted, SessionFlag, SignaturesArg};
@@ -67,9 +67,26 @@ impl ReleaseArgs {
     }
 }
 
-/// Releases the grant, and then closes its session. The answer to a close alone would not say
-/// whether the grant was still held: its session outlives a revoke.
+/// Closes the grant's session, whichever epoch its steps have reached. The answer to a close alone
+/// would not say whether the grant was still held: its session outlives a revoke.
 async fn release_handle(handle: &GrantHandle, client: &Client) -> CliResult<v1::ReleaseResponse> {
+    let request = v1::GetSessionRequest {
+        session_id: handle.session_id().to_string(),
+        ..v1::GetSessionRequest::default()
+    };
+    let grants = match client.get_session(request).await {
+        Ok(session) => session.grants,
+        Err(error) if error.reason() == Some(Reason::SessionExpired) => Vec::new(),
+        Err(error) => return Err(error.into()),
+    };
+    if grants
+        .iter()
+        .any(|held| held.scope == handle.scope().as_str())
+    {
+        client.release_grant(handle).await?;
+        return Ok(v1::ReleaseResponse { released: true });
+    }
+    // The grant has ended. A release tells a free scope from one that another run holds.
     let request = v1::ReleaseRequest {
         scope: handle.scope().to_string(),
         epoch: handle.epoch().get(),

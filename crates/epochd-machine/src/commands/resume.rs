@@ -221,6 +221,10 @@ mod tests {
             given_up: GivenUp::new(vec![step(4), step(3)]).unwrap(),
             holder: Holder::parse("agent").ok(),
         };
-        assert_command(command, "G1");
+        assert_command(
+            command,
+            "223d8a023a0a016112190a1000000000000000000000000000000007120508ac021002188180808a\
+             978ca3032009280530023802420203044a056167656e74",
+        );
     }
 }

@@ -166,6 +166,12 @@ mod tests {
             done,
             owner: Some(principal("p")),
         };
-        assert_row(&AnyRow::OlderIntent(row.key(), row), "G1", "G2", "G3");
+        assert_row(
+            &AnyRow::OlderIntent(row.key(), row),
+            "c201390a016112310a240a10cced28c6dc3f99c2396a5eaad732bf6b12106e340b9cffb37a989ca5\
+             44e6bb780a2c108180808a978ca30318011a0170",
+            "06136100cced28c6dc3f99c2396a5eaad732bf6b",
+            "224382a1d8f8a208df9a4cb959a55e27",
+        );
     }
 }

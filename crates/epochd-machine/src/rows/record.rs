@@ -476,7 +476,12 @@ pub(crate) mod tests {
                 ..record(None, 0)
             },
         );
-        assert_row(&row, "G1", "G2", "G3");
+        assert_row(
+            &row,
+            "2a290a0161108380808a978ca303208180808a978ca3035212088180808a978ca303108280808a978ca303",
+            "0561",
+            "7a9df66b98cc588eb10baf3b0c8f211d",
+        );
         AnyRow::decode(&row.encode(), Format::FIFTH).unwrap_err();
     }
 }

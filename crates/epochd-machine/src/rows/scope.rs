@@ -541,7 +541,13 @@ pub(crate) mod tests {
         let (first_epoch, floor) = (epoch(0).get(), 2);
         message.held.as_mut().unwrap().run = Some(proto::Run { first_epoch, floor });
         let row = AnyRow::Scope(scope, ScopeRow::from_message(message).unwrap().1);
-        assert_row(&row, "G1", "G2", "G3");
+        assert_row(
+            &row,
+            "124f0a0c7265706f7274732f68656c64108180808a978ca3031a360a04080310011009180c200528\
+             0630023a0a088827120572756e203742020802488080808a978ca3035a0b088080808a978ca3031002",
+            "027265706f7274732f68656c64",
+            "82b5eae0c39cb3b3b34dd7fce79baa8c",
+        );
         AnyRow::decode(&row.encode(), Format::FIFTH).unwrap_err();
     }
 

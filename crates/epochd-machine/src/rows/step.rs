@@ -108,6 +108,11 @@ mod tests {
             running: Some(request_id(9)),
         };
         let key = (key(3, 1), StepNumber::new(3).unwrap());
-        assert_row(&AnyRow::Step(key, row), "G1", "G2", "G3");
+        assert_row(
+            &AnyRow::Step(key, row),
+            "ba010c0a0408031001100318022009",
+            "06120000000000000003000000010000000000000003",
+            "660f0113eb64e4a5e2e58a148ee77ac4",
+        );
     }
 }

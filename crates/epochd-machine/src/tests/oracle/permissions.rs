@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use epoch_core::{Principal, Scope, SessionHash, SessionId, VerifyingKey};
+use epoch_core::{Holder, Principal, Scope, SessionHash, SessionId, VerifyingKey};
 
 use super::{CheckResult, Transition};
 use crate::commands::{
@@ -148,12 +148,16 @@ impl PermissionModel {
                     let mut its = self.permissions.iter();
                     its.any(|((other, _), verbs)| other == who && verbs.has(Verb::Acquire))
                 };
-                let named_so = |who: &Principal| {
-                    let below = format!("{who}/");
-                    holder.as_str() == who.as_str() || holder.as_str().starts_with(&below)
-                };
-                let may = |who: &Principal| named_so(who) && acquires(who);
+                let may = |who: &Principal| is_named_after(holder, who) && acquires(who);
                 self.permissions.is_empty() || principal.as_ref().is_some_and(may)
+            }
+            Command::Resume(resume) => {
+                let session = self.sessions.get(&(&resume.session).into());
+                let who = session.and_then(|(_, principal)| principal.as_ref());
+                let named = resume.holder.as_ref().zip(who);
+                let may_name = named.is_none_or(|(holder, who)| is_named_after(holder, who));
+                self.may_acquire(&resume.session, &resume.scope)
+                    && (may_name || self.permissions.is_empty())
             }
             Command::Acquire(Acquire { scope, session, .. })
             | Command::WriteRecord(WriteRecord { scope, session, .. }) => {
@@ -220,4 +224,8 @@ pub(super) fn operator(command: &Command) -> Option<&Option<Principal>> {
         | Command::RaiseFormat(RaiseFormat { by, .. }) => Some(by),
         _ => None,
     }
+}
+
+fn is_named_after(holder: &Holder, who: &Principal) -> bool {
+    holder.as_str() == who.as_str() || holder.as_str().starts_with(&format!("{who}/"))
 }
