@@ -18,21 +18,21 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import path
 from django_reports import Report, ReportAdmin, append, clear, client, create
 from django_testing import GuardedTransactionTestCase
-from support import former_grant, holder_of
+from support import holder_of
 
 import epochd
 
 
 def view(request: object, id: int) -> HttpResponse:
     """A view that Django wraps in a transaction, because of ATOMIC_REQUESTS."""
-    with client.grant(f"reports/{id}", wait=30) as g:
+    with client.grant(f"reports/{id}", wait=30, barriers=[]) as g:
         g.admit(connection)
     Report.objects.filter(pk=id).update(body="by the view")
     return HttpResponse(holder_of(g.scope) or "")
 
 
 def careless_view(request: object, id: int) -> HttpResponse:
-    with suppress(epochd.Refused), client.grant(f"reports/{id}", wait=30) as g:
+    with suppress(epochd.Refused), client.grant(f"reports/{id}", wait=30, barriers=[]) as g:
         g.admit(connection, expected_revision=7)
     return HttpResponse(status=409)
 
@@ -65,7 +65,7 @@ class InATestsTransaction(TestCase):
         append(self.report.pk, "!")
 
     def test_a_refusal_leaves_the_tests_data(self) -> None:
-        with client.grant(f"reports/{self.report.pk}", wait=30) as g:
+        with client.grant(f"reports/{self.report.pk}", wait=30, barriers=[]) as g:
             stale = g.transaction(connection, expected_revision=7)
             with self.assertRaises(epochd.RevisionMismatch), stale:
                 pass
@@ -98,7 +98,8 @@ class WithCommits(GuardedTransactionTestCase):
 
     def test_a_caught_refusal_fails_the_commit_and_shows_no_certificate(self) -> None:
         report, committed = create("a"), []
-        old = former_grant(client, f"reports/{report.pk}")
+        with client.grant(f"reports/{report.pk}", barriers=[]) as old:
+            pass
         append(report.pk, "b")
         fails = self.assertRaisesRegex(DatabaseError, "guard refused this transaction")
         with CaptureQueriesContext(connection) as queries, fails, transaction.atomic():

@@ -43,7 +43,7 @@ def test_the_scope_is_kept_until_the_admitted_transaction_ends(
 ) -> None:
     with (
         pytest.raises(ZeroDivisionError),
-        epochd.connect(holder="keeper") as client,
+        epochd.connect(holder="keeper", barriers=[]) as client,
         client.grant(scope) as g,
     ):
         g.admit(db)
@@ -171,7 +171,7 @@ async def test_a_block_is_entered_after_its_barriers_have_committed(
 def test_a_barrier_that_fails_frees_the_scope(
     client: epochd.Client, scope: str, db: Connection
 ) -> None:
-    wrong: list[Any] = [db, "postgresql://", None]
+    wrong: list[Any] = [db, "postgresql://", 7]
     for barriers in wrong:
         with pytest.raises(epochd.UsageError, match=r"barriers=\[db\]"):
             client.grant(scope, barriers=barriers)

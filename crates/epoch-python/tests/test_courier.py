@@ -75,7 +75,10 @@ def prepared(
         owner = site.enter_context(psycopg.connect(admin_url, autocommit=True))
         # Set `skew` to 0, because the guard challenges grants made within `skew` of its first use.
         owner.execute("SELECT epoch_guard.allow('app'), epoch_guard.configure('skew', '0')")
-        with epochd.connect() as client, client.grant("stolen", barriers=[owner]) as stolen:
+        with (
+            epochd.connect(barriers=[]) as client,
+            client.grant("stolen", barriers=[owner]) as stolen,
+        ):
             chain = json.dumps(epochctl("key", "bundle"))
         retire_signer(stolen)
         yield Guarded(site, owner, url, stolen, chain)
@@ -93,20 +96,24 @@ async def test_a_short_grants_only_write_shuts_out_a_key_that_it_does_not_use(
     guarded: Guarded, scope: str, driver: str
 ) -> None:
     async with Database(driver, guarded.url, lambda _: []).connect() as db:
-        with epochd.connect() as client, client.grant(scope) as g:
+        with epochd.connect(barriers=[]) as client, client.grant(scope) as g:
             async with entered(g.transaction(db.connection)):
                 # The import is committed already, so it blocks nobody.
                 assert not guarded.accepts(guarded.stolen)
 
         guarded.forget_retirement()
-        with epochd.connect() as client, client.grant(scope) as g:
+        with epochd.connect(barriers=[]) as client, client.grant(scope) as g:
             async with entered(db.begin()):
                 await done(g.admit(db.connection))
         assert not guarded.accepts(guarded.stolen)
 
 
 def test_a_delivery_that_is_rolled_back_is_repeated(guarded: Guarded, scope: str) -> None:
-    with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:
+    with (
+        epochd.connect(barriers=[]) as client,
+        client.grant(scope) as g,
+        psycopg.connect(guarded.url) as db,
+    ):
         db.execute("SET lock_timeout = '7s'")
         g.admit(db)
         g.admit(db)
@@ -121,7 +128,11 @@ def test_a_delivery_that_is_rolled_back_is_repeated(guarded: Guarded, scope: str
 def test_a_delivery_from_an_old_snapshot_disturbs_no_write(
     guarded: Guarded, scope: str, level: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:
+    with (
+        epochd.connect(barriers=[]) as client,
+        client.grant(scope) as g,
+        psycopg.connect(guarded.url) as db,
+    ):
         db.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
         db.execute("SELECT 1")
         # This changes the row that the import must change, after the writer's snapshot.
@@ -145,12 +156,16 @@ def test_a_writer_that_always_rolls_back_makes_way_for_the_others(
 ) -> None:
     now = 0
     monkeypatch.setattr("epochd._courier.time", SimpleNamespace(monotonic=lambda: now))
-    with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:
+    with (
+        epochd.connect(barriers=[]) as client,
+        client.grant(scope) as g,
+        psycopg.connect(guarded.url) as db,
+    ):
         for _ in range(rounds):
             now += seconds
             db.rollback()
             g.admit(db)
-        with epochd.connect() as other, other.grant(f"{scope}/other") as h:  # noqa: SIM117
+        with epochd.connect(barriers=[]) as other, other.grant(f"{scope}/other") as h:  # noqa: SIM117
             with psycopg.connect(guarded.url) as second:
                 h.execute(second, "SELECT 1")
         assert not guarded.accepts(guarded.stolen)
@@ -167,7 +182,11 @@ def test_rollbacks_are_reported_and_hold_back_no_write_that_commits_the_import(
 ) -> None:
     now = 0
     monkeypatch.setattr("epochd._courier.time", SimpleNamespace(monotonic=lambda: now))
-    with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:
+    with (
+        epochd.connect(barriers=[]) as client,
+        client.grant(scope) as g,
+        psycopg.connect(guarded.url) as db,
+    ):
         for _ in range(rollbacks):
             assert "may still trust" not in caplog.text
             now += 300
@@ -183,19 +202,27 @@ def test_an_importer_that_stays_in_the_way_is_reported(
     guarded: Guarded, scope: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("epochd._courier._PAUSE_SECONDS_UNDECIDED", 0)
-    with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:  # noqa: SIM117
-        with guarded.admin.transaction(force_rollback=True):
-            chain = json.dumps(epochctl("key", "bundle"))
-            guarded.admin.execute("SELECT epoch_guard.import_bundles(%s)", [chain])
+    with (
+        epochd.connect(barriers=[]) as client,
+        client.grant(scope) as g,
+        psycopg.connect(guarded.url) as db,
+        guarded.admin.transaction(force_rollback=True),
+    ):
+        chain = json.dumps(epochctl("key", "bundle"))
+        guarded.admin.execute("SELECT epoch_guard.import_bundles(%s)", [chain])
+        g.execute(db, "SELECT 1")
+        assert "may still trust" not in caplog.text
+        for _ in range(15):
             g.execute(db, "SELECT 1")
-            assert "may still trust" not in caplog.text
-            for _ in range(15):
-                g.execute(db, "SELECT 1")
     assert caplog.text.count("may still trust a retired key: 55P03") == 1
 
 
 def test_a_write_does_not_wait_for_another_importer(guarded: Guarded, scope: str) -> None:
-    with epochd.connect() as client, client.grant(scope) as g, psycopg.connect(guarded.url) as db:
+    with (
+        epochd.connect(barriers=[]) as client,
+        client.grant(scope) as g,
+        psycopg.connect(guarded.url) as db,
+    ):
         with guarded.admin.transaction(force_rollback=True):
             chain = json.dumps(epochctl("key", "bundle"))
             guarded.admin.execute("SELECT epoch_guard.import_bundles(%s)", [chain])
@@ -210,7 +237,7 @@ async def test_a_refused_delivery_is_logged_once_and_disturbs_no_write(
 ) -> None:
     guarded.admin.execute("REVOKE EXECUTE ON FUNCTION epoch_guard.import_bundles FROM app")
     try:
-        with epochd.connect() as client, client.grant(scope) as g:
+        with epochd.connect(barriers=[]) as client, client.grant(scope) as g:
             for revision in (1, 2, 3):
                 async with Database(driver, guarded.url, lambda _: []).connect() as db:  # noqa: SIM117
                     async with entered(db.begin()):
@@ -221,7 +248,7 @@ async def test_a_refused_delivery_is_logged_once_and_disturbs_no_write(
 
 
 def test_new_connections_do_not_deliver_again(guarded: Guarded, scope: str) -> None:
-    with epochd.connect() as client, client.grant(scope) as g:
+    with epochd.connect(barriers=[]) as client, client.grant(scope) as g:
         with psycopg.connect(guarded.url) as db:
             g.advance(db)
         guarded.forget_retirement()
@@ -239,7 +266,7 @@ def test_writers_follow_a_new_root_key_and_never_return_to_the_old_one(
 
     def write(client: epochd.Client) -> Any:
         """Writes to both databases, and returns the pin that the PostgreSQL guard uses."""
-        with client.grant(scope, barriers=[file]) as g:
+        with client.grant(scope, barriers=[file, db]) as g:
             return g.execute(db, "SELECT epoch_guard.status() ->> 'pin'").rows[0][0]
 
     with Site(tmp_path) as site:
@@ -253,14 +280,14 @@ def test_writers_follow_a_new_root_key_and_never_return_to_the_old_one(
         db = site.enter_context(psycopg.connect(empty_url))
         file = site.enter_context(closing(sqlite3.connect(":memory:")))
         epochd.sqlite.install(file)
-        client = site.enter_context(epochd.connect(pin=pins))
+        client = site.enter_context(epochd.connect(pin=pins, barriers=[]))
         assert write(client) == old
 
         signed = output("key", "sign", "chain", "--root=new.json", f"--replaces={old}")
         output("key", "submit", signed)
         until(lambda: write(client) == old and "may still trust a retired key" in caplog.text)
         output("guard", "install", f"--database={empty_url}", f"--pin={pins}")
-        with epochd.connect(pin=pins) as other:
+        with epochd.connect(pin=pins, barriers=[]) as other:
             assert write(other) == new
 
         # The old key's thief restores a cluster of its own, with a higher incarnation.
@@ -273,7 +300,7 @@ def test_writers_follow_a_new_root_key_and_never_return_to_the_old_one(
 def test_running_writers_pass_on_a_retirement_and_a_restore(guarded: Guarded, scope: str) -> None:
     """This test comes last, because it changes the module's cluster."""
     with (
-        epochd.connect(pin=os.environ["EPOCHD_TEST_PIN"]) as client,
+        epochd.connect(pin=os.environ["EPOCHD_TEST_PIN"], barriers=[]) as client,
         psycopg.connect(guarded.url) as db,
         closing(sqlite3.connect(":memory:")) as file,
     ):
@@ -286,7 +313,7 @@ def test_running_writers_pass_on_a_retirement_and_a_restore(guarded: Guarded, sc
             return False
 
         def write() -> epochd.Grant:
-            with client.grant(scope, barriers=[file]) as g:
+            with client.grant(scope, barriers=[file, db]) as g:
                 g.execute(db, "SELECT 1")
             return g
 

@@ -141,9 +141,14 @@ def test_a_lost_grant_does_not_write_even_before_a_successor_has(
     assert admin.execute("SELECT FROM report WHERE id = %s", [report_id]).fetchall() == []
 
 
-@pytest.mark.parametrize("autocommit", [False, True])
+@pytest.mark.parametrize(("autocommit", "is_step"), [(False, False), (True, False), (False, True)])
 def test_a_grants_first_and_later_writes_take_one_round_trip(
-    client: epochd.Client, empty_url: str, scope: str, tmp_path: Path, autocommit: bool
+    client: epochd.Client,
+    empty_url: str,
+    scope: str,
+    tmp_path: Path,
+    autocommit: bool,
+    is_step: bool,
 ) -> None:
     install(empty_url, STEPS[:18])
     with psycopg.connect(empty_url, autocommit=True, row_factory=dict_row) as db:
@@ -152,7 +157,11 @@ def test_a_grants_first_and_later_writes_take_one_round_trip(
         db.execute("SELECT epoch_guard.configure('skew', '0')")
         db.autocommit = autocommit
         asyncio.run(use_once(client, db))
-        with client.grant(scope) as g, round_trips(db, tmp_path) as trips:
+        hold = client.grant(scope)
+        if is_step:
+            with hold as first:
+                hold = client.resume(first.detach(), step=1, barriers=[db])
+        with hold as g, round_trips(db, tmp_path) as trips:
             # psycopg prepares a statement at its sixth use.
             results = [g.execute(db, "SELECT %s AS n", [n], intent=str(n)) for n in range(8)]
         assert [result.rows for result in results] == [[{"n": n}] for n in range(8)]
@@ -385,22 +394,6 @@ def test_open_transactions_count_as_for_a_block(
             g.execute(db, "SELECT")
         with g.transaction(other), pytest.raises(epochd.UsageError, match="would wait for it"):
             g.execute(db, "SELECT")
-
-
-def test_a_steps_replaced_attempt_does_not_write(
-    client: epochd.Client, admin: Db, db: Db, scope: str, report_id: str
-) -> None:
-    with client.grant(scope, ttl="1h") as g:
-        handle = g.detach()
-    with (
-        pytest.raises(epochd.AttemptReplaced),
-        client.resume(handle, task=scope, attempt=1) as late,
-    ):
-        with epochd.connect() as other, other.resume(handle, task=scope, attempt=2):
-            pass
-        late.execute(db, INSERT, [report_id, "late"])
-    client.release(handle)
-    assert admin.execute("SELECT FROM report WHERE id = %s", [report_id]).fetchall() == []
 
 
 @pytest.mark.parametrize("step", [6, 14])

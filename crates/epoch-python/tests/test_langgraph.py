@@ -64,6 +64,21 @@ def changes(worker: SaverWorker, thread: str, tip: RunnableConfig) -> list[Calla
     ]
 
 
+def test_a_saver_needs_no_barrier_and_its_own_does_not_count_for_other_writes(
+    url: str, thread: str
+) -> None:
+    with (
+        epochd.connect() as client,
+        FencedSaver.from_conn_string(url) as saver,
+        psycopg.connect(url) as db,
+        client.grant(saver.scope_of(thread)) as g,
+    ):
+        saver.put(config_of(thread), empty_checkpoint(), {}, {})
+        assert saver.get_tuple(config_of(thread))
+        with pytest.raises(epochd.UsageError, match="no barrier"):
+            g.execute(db, "SELECT")
+
+
 # The short run uses only pools here, because the next test covers single connections.
 @pytest.mark.parametrize("kind", KINDS if IS_LONG else ["sync-pool", "async-pool"])
 def test_a_replaced_worker_is_refused_and_stores_nothing(

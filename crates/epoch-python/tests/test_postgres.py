@@ -48,7 +48,7 @@ def test_a_guard_in_another_schema_says_what_it_lacks_and_is_given_its_bundles(
     admin: psycopg.Connection[Any], database_url: str, scope: str
 ) -> None:
     with (
-        epochd.connect(guard_schema="User") as client,
+        epochd.connect(guard_schema="User", barriers=[]) as client,
         client.grant(scope) as g,
         psycopg.connect(database_url) as db,
     ):

@@ -34,6 +34,16 @@ def test_a_record_outlives_its_writer_with_revision_and_intent(
         assert not g.get_record()
 
 
+def test_unnamed_writes_never_push_a_named_intent_out(client: epochd.Client, scope: str) -> None:
+    with client.grant(scope) as g:
+        g.put_record("0", intent="start")
+        for page in range(1, 41):
+            g.put_record(str(page))
+    with client.grant(scope) as g:
+        assert g.put_record("0", intent="start").replayed
+        assert g.get_record().text == "40"
+
+
 @in_event_loop
 async def test_async_code_writes_lists_and_deletes(client: epochd.Client, scope: str) -> None:
     async with client.grant(scope) as g:

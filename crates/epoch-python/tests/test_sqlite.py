@@ -173,11 +173,16 @@ def test_a_fork_and_a_void_incarnation_lose_the_grant(
         assert g.lost
 
 
-def test_a_pin_keeps_another_clusters_certificates_out(db: sqlite3.Connection, scope: str) -> None:
+def test_a_pin_keeps_another_clusters_certificates_out(
+    db: sqlite3.Connection, scope: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pin = os.environ["EPOCHD_TEST_PIN"]
     other = pin.replace(pin.split(":")[1], "01890000-0000-7000-8000-000000000001")
     refused = pytest.raises(epochd.CertificateInvalid, match="pin")
     with epochd.connect(pin=other) as client, client.grant(scope) as g, refused:
+        g.advance(db)
+    monkeypatch.setenv("EPOCH_PIN", other)
+    with epochd.connect() as client, client.grant(scope) as g, refused:
         g.advance(db)
     with epochd.connect(pin=f"{pin}\r\n") as client, client.grant(scope) as g:
         assert g.advance(db)

@@ -259,7 +259,8 @@ class Client(ClientRecords):
             attempt = attempt_of_grant(given, self._attempt)
             return Lease(self._open_cluster(), arguments, attempt, waives_barriers=waives_barriers)
 
-        return Hold(new_lease, [*(self._barriers or ()), *(own or ())])
+        targets = {id(target): target for target in (*(self._barriers or ()), *(own or ()))}
+        return Hold(new_lease, list(targets.values()))
 
     def _open_cluster(self) -> Cluster:
         refuse_workflow_code()

@@ -9,7 +9,7 @@ import psycopg2
 import epochd
 from epochd import _session
 
-client = epochd.connect(ttl="1h")
+client = epochd.connect(ttl="1h", barriers=[])
 # Delay the poll for the transaction's end, so that only the exit hook can release the scope.
 _session._POLL_MS_FIRST = 3_600_000
 

@@ -19,7 +19,7 @@ def put_object(client: epochd.Client) -> None:
 
 
 def write_row(client: epochd.Client) -> None:
-    with closing(sqlite3.connect(":memory:")) as db, client.grant("row") as g:
+    with closing(sqlite3.connect(":memory:")) as db, client.grant("row", barriers=[]) as g:
         epochd.sqlite.install(db)
         with g.transaction(db) as admission:
             assert admission.revision == 1

@@ -43,7 +43,7 @@ def server(db: "psycopg.Connection[tuple[str]]") -> object:
 
 server_of: "dict[epochd.Grant, object]" = {}
 previous = None
-with epochd.connect(ttl=60) as client:
+with epochd.connect(ttl=60, barriers=[]) as client:
     while True:
         with contextlib.suppress(epochd.GrantLost), client.grant(SCOPE, wait=60) as grant:
             while True:

@@ -9,7 +9,7 @@ import epochd
 url, scope = sys.argv[1:]
 try:
     with (
-        epochd.connect(ttl="1h") as client,
+        epochd.connect(ttl="1h", barriers=[]) as client,
         client.grant(scope) as g,
         psycopg.connect(url) as db,
         g.transaction(db),

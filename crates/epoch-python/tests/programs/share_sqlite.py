@@ -11,7 +11,7 @@ connection.execute("CREATE TABLE IF NOT EXISTS report (body text)")
 epochd.sqlite.install(connection)
 epochd.sqlite.protect(connection, "report")
 
-with epochd.connect() as client, client.grant("reports/shared") as g:
+with epochd.connect(barriers=[connection]) as client, client.grant("reports/shared") as g:
     if turn == "first":
         with g.transaction(connection, intent="python", payload="text"):
             connection.execute("INSERT INTO report VALUES ('python')")
