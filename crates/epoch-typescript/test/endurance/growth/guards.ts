@@ -14,7 +14,7 @@ export interface Guard {
   name: string;
   store: Store;
   /** Makes a job's write, under the intent that the job's attempts share. */
-  write(g: Grant, job: number): Promise<void>;
+  write(g: Grant): Promise<void>;
   writeBare(scope: string, certificate: string): Promise<Answer>;
   /** How many writes have reached the resource. */
   effects(): Promise<number>;
@@ -24,12 +24,7 @@ export interface Guard {
   nowMs(): Promise<number>;
 }
 
-// The routes include guessed intents, because those leave rows in additional tables.
-const ROUTES = `
-  scope_prefix = "jobs/"
-  [[route]]
-  path = "/guessed"
-  intent = "{digest}"`;
+const ROUTES = 'scope_prefix = "jobs/"';
 
 export async function startGuards(site: Site): Promise<Guard[]> {
   await site.admin('CREATE DATABASE ledger');
@@ -71,9 +66,9 @@ async function startGateway(site: Site, name: string, ledger: string, store: Sto
   return {
     name,
     store,
-    async write(g, job) {
+    async write(g) {
       const request = { method: 'POST', headers: { 'Idempotency-Key': g.taskIntent() } };
-      const response = await gateway.bind(g).fetch(job % 2 === 0 ? '/named' : '/guessed', request);
+      const response = await gateway.bind(g).fetch('/named', request);
       assert.equal(await response.text(), 'done');
     },
     writeBare: (_, certificate) => writeToGateway(`${gateway.url}/bare`, certificate),

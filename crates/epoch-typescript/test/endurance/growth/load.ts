@@ -58,7 +58,7 @@ async function runJob(client: Client, guards: Guard[], job: number, load: Load):
   const checkpoint = randomBytes(200);
   const attempt = async (number: number) => {
     const g = await client.grant(`jobs/${task}`, { task, attempt: number });
-    await Promise.all(guards.map((guard) => guard.write(g, job)));
+    await Promise.all(guards.map((guard) => guard.write(g)));
     if (job % RECORD_EVERY === 0) {
       // The values must differ, because a backup is compressed, and equal values would hardly enlarge it.
       await g.putRecord(checkpoint, { intent: g.taskIntent(), ttl: load.recordTtl });

@@ -11,7 +11,6 @@ import { fenceJobs } from 'epochd/bullmq';
 import { Gateway } from 'epochd/gateway';
 import { client, nodes } from '../../postgres/stage.js';
 import { until } from '../../support/cluster.js';
-import { warningsWith } from '../../support/warnings.js';
 import { connection, openQueue, outcomeOf, sandbox } from '../bullmq.js';
 import { GATEWAY_URL, mails } from '../stage.js';
 
@@ -76,7 +75,7 @@ test('a job that delays itself and waits for a child stays one task', async (t) 
 });
 
 for (const isNamed of [false, true]) {
-  test(`a job that delays itself ${isNamed ? 'sends each named reminder' : 'is warned of replayed ones'}`, async (t) => {
+  test(`a job that delays itself ${isNamed ? 'sends each named reminder' : 'fails at an unnamed reminder'}`, async (t) => {
     const queue = openQueue(randomUUID());
     const remind = fenceJobs(async (job: Job<{ round: number }>, token) => {
       const { round } = job.data;
@@ -91,9 +90,9 @@ for (const isNamed of [false, true]) {
     });
     const worker = new Worker(queue.name, remind, { connection });
     t.after(() => worker.close());
-    assert.equal(await outcomeOf(queue, await queue.add('a', { round: 1 })), 'done');
-    const sent = mails.filter(({ body }) => body === queue.name).length;
-    assert.deepEqual([sent, warningsWith(`${queue.name}" was not sent: the gateway guessed`)], isNamed ? [3, 0] : [1, 2]);
+    const outcome = String(await outcomeOf(queue, await queue.add('a', { round: 1 })));
+    assert.match(outcome, isNamed ? /^done$/ : /Name each write through a gateway/);
+    assert.equal(mails.filter(({ body }) => body === queue.name).length, isNamed ? 3 : 0);
   });
 }
 

@@ -44,7 +44,7 @@ async function sharedScope(t: TestContext, resource: string) {
       await g.putRecord('report', { intent: g.taskIntent() });
       return;
     }
-    const headers = new Headers(resource === 'a gateway' ? { 'Idempotency-Key': g.taskIntent() } : {});
+    const headers = { 'Idempotency-Key': g.taskIntent() };
     await new Gateway(GATEWAY_URL).bind(g).fetch(`/${id}`, { method: 'POST', headers });
   };
   const processor = ({ failures = 0, writes = 1 } = {}) =>
@@ -62,7 +62,7 @@ async function sharedScope(t: TestContext, resource: string) {
   return { tenants: new Tenants(t), processor, effects, warnings: () => warningsWith(`skipped a write in "${scope}"`) };
 }
 
-for (const resource of ['PostgreSQL', 'a record', 'a gateway', 'a gateway, with a guessed intent']) {
+for (const resource of ['PostgreSQL', 'a record', 'a gateway']) {
   test(`in one scope, a job whose write is taken for a replay fails for good: ${resource}`, async (t) => {
     const { tenants, processor, effects } = await sharedScope(t, resource);
     assert.equal(await (await tenants.submit(0, processor())).outcome(), 'done');
@@ -95,7 +95,7 @@ test('in one scope, jobs with random ids each have their effect', async (t) => {
   assert.deepEqual([await effects(), warnings()], [2, 0]);
 });
 
-for (const resource of ['PostgreSQL', 'a record', 'a gateway']) {
+for (const resource of ['a record', 'a gateway']) {
   test(`a delivery may repeat its own write: ${resource}`, async (t) => {
     const { tenants, processor, effects, warnings } = await sharedScope(t, resource);
     assert.equal(await (await tenants.submit(0, processor({ writes: 2 }))).outcome(), 'done');
