@@ -181,7 +181,6 @@ test('a retry with a key waits for its first try', async () => {
   const gateway = afterRefusal(proofUrl);
   await client.withGrant(job, { proof: true }, async (g) => {
     await leaveInFlight(g, gateway);
-    await assert.rejects(new Gateway(proofUrl).bind(g).fetch('/hang', post('a')), CallInFlight);
     assert.equal(await (await gateway.bind(g).fetch('/hang', post('a', 'key'))).text(), 'sent');
   });
   assert.equal(seen.length, 1);

@@ -319,7 +319,10 @@ test('a call that has started a task is in doubt until the result is fetched', a
   const work = client.withGrant(job, proof, async () => {
     assert.ok(await run('left', 'taskCreated'));
     mayAnswer = true;
-    for (const to of ['ada', 'ada', 'left']) await run(to);
+    await run('ada');
+    // The gateway refuses an equal call as in flight until it has seen the task's end itself.
+    await until(() => run('ada'));
+    await run('left');
   });
   await assert.rejects(work, CallInDoubt);
   assert.deepEqual(outbox, ['left', 'ada', 'ada']);
@@ -420,7 +423,7 @@ for (const [handling, caught] of Object.entries(FRAMEWORKS)) {
     // The gateway must keep no connection, or it could not tell whether a call has arrived.
     const answerOnce: Handler = (request, body, to) => answerCall(request, body, to.setHeader('connection', 'close'));
     const upstream = await serve(answerOnce, outage.signal);
-    const { bind } = await vercelClient(t, `${await startGateway(`${upstream}/mcp`, '--mcp')}/mcp`);
+    const { bind } = await vercelClient(t, `${await startGateway(`${upstream}/mcp`, '--mcp', '--repeatable')}/mcp`);
     const handle = await client.withGrant(job, (g) => g.detach());
     const step = client.withResumed(handle, { step: 1, attempt: 1 }, async (g) => {
       const send = bind(g);

@@ -184,6 +184,10 @@ class _RequestsAdapter:
                 response = self._inner.send(sent, **options)
             # Digest authentication resends the request through these two attributes.
             response.request, response.connection = request, self
-            if hop.accepts(response):
-                return response
-            hop.overcome(hop.refusal_in(response, response.content))
+            with contextlib.ExitStack() as unread:
+                unread.callback(response.close)
+                if hop.accepts(response):
+                    unread.pop_all()
+                    return response
+                refusal = hop.refusal_in(response, response.content)
+            hop.overcome(refusal)

@@ -67,14 +67,14 @@ class Tries:
 
     def overcome(self, refusal: Error) -> None:
         """Returns when the next try may be sent. Raises if `refusal` is final."""
-        if not (self._may_follow(refusal) and self.lease.follow(self._sent_epoch).result()):
+        if not (_may_follow(refusal) and self.lease.follow(self._sent_epoch).result()):
             self._require_awaited(refusal)
             time.sleep(_PAUSE_SECONDS)
 
     async def overcome_async(self, refusal: Error) -> None:
         import anyio
 
-        if self._may_follow(refusal):
+        if _may_follow(refusal):
             following = self.lease.follow(self._sent_epoch)
             await awaitable(following)
             if following.result():
@@ -102,10 +102,6 @@ class Tries:
             calls.failure = refusal
         return refusal
 
-    def _may_follow(self, refusal: Error) -> bool:
-        """A step's epoch also ends when a step beside it is retried. The cluster knows which."""
-        return refusal.reason == "EPOCH_SUPERSEDED" and self.lease.is_step and self.may_write
-
     def _require_awaited(self, refusal: Error) -> None:
         error = self.error_for(refusal)
         is_awaited = error is refusal and isinstance(error, self._awaited)
@@ -126,6 +122,11 @@ class BarrierTries(Tries):
         super()._require_awaited(refusal)
         # Report progress, so that a wait for the previous holder's call does not hit `stall_limit`.
         self.lease.progress()
+
+
+def _may_follow(refusal: Error) -> bool:
+    """A step's epoch also ends when a step beside it is retried. The cluster knows which."""
+    return refusal.reason == "EPOCH_SUPERSEDED"
 
 
 def _lacks_name(refusal: Error) -> bool:
