@@ -10,23 +10,43 @@ import uuid
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from typing import Any, Callable
 from unittest import mock
 
+import psycopg
+import pytest
 from psycopg_pool import AsyncConnectionPool
 from run_workflows import Misuse, Script, Scripted, Tangled
 from support import epochctl, until
 from temporalio import activity
 from temporalio.api.enums.v1 import EventType
 from temporalio.api.workflowservice import v1 as api
-from temporalio.client import Client, WorkflowHandle
+from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
 from temporalio.converter import DataConverter
-from temporalio.worker import Interceptor, Worker
+from temporalio.exceptions import ApplicationError
+from temporalio.worker import Interceptor, Replayer, Worker
 
 import epochd
 from epochd.temporal import EpochdPlugin
 
 Run = WorkflowHandle[Any, Any]
+
+
+async def failure_of(run: Run) -> Any:
+    """Returns the innermost cause of the run's failure."""
+    with pytest.raises(WorkflowFailureError) as raised:
+        await run.result(follow_runs=False)
+    error: BaseException = raised.value
+    while error.__cause__ is not None:
+        error = error.__cause__
+    return error
+
+
+async def require_replays(*runs: Run) -> None:
+    replayer = Replayer(workflows=[Scripted, Tangled], plugins=[EpochdPlugin()], debug_mode=True)
+    for run in runs:
+        await replayer.replay_workflow(await run.fetch_history())
 
 
 class Step:
@@ -73,9 +93,14 @@ class Step:
 
 
 @activity.defn
-def in_child(name: str) -> int:
-    """A step for a process pool. With the name "release", it ends its workflow's grant."""
+def blocking(name: str) -> int:
+    """A step for a thread or a process pool, which writes its name.
+
+    With the name "release", it then ends its workflow's grant.
+    """
     grant = epochd.current_grant()
+    with psycopg.connect(os.environ["DATABASE_URL"]) as db:
+        grant.execute(db, "INSERT INTO job VALUES (%s, %s)", [grant.scope.split("/")[1], name])
     if name == "release":
         with epochd.connect() as client:
             client.release(grant.detach())
@@ -83,16 +108,19 @@ def in_child(name: str) -> int:
 
 
 class Late(Interceptor):
-    """Hands one type of activity to the plugin only after `gate` is set, like a paused worker."""
+    """Hands one activity to the plugin only after `gate` is set, like a paused worker."""
 
-    def __init__(self, activity_type: str) -> None:
-        self._activity_type = activity_type
-        self.gate = asyncio.Event()
+    def __init__(self, activity_type: str, *, after: int = 0) -> None:
+        self._activity_type, self._after = activity_type, after
+        self.has_arrived, self.gate = asyncio.Event(), asyncio.Event()
 
     def intercept_activity(self, next: Any) -> Any:
         async def execute_activity(input: Any) -> Any:
             if activity.info().activity_type == self._activity_type:
-                await self.gate.wait()
+                self._after -= 1
+                if self._after == -1:
+                    self.has_arrived.set()
+                    await self.gate.wait()
             return await next.execute_activity(input)
 
         return mock.Mock(init=next.init, execute_activity=execute_activity)
@@ -115,10 +143,6 @@ class RunStage:
         self.steps.append(step := Step())
         self._arrived[name].put_nowait(step)
         return await step.serve()
-
-    @activity.defn
-    def blocking(self, _name: str) -> int:
-        return epochd.current_grant().epoch
 
     async def step(self, name: str) -> Step:
         """Waits for the next attempt of the step `name`."""
@@ -171,6 +195,15 @@ class RunStage:
         answer = await self.temporal.workflow_service.reset_workflow_execution(request)
         return self.temporal.get_workflow_handle(run.id, run_id=answer.run_id)
 
+    async def abandon(
+        self, step: Step, *, is_final: bool = False, back_off: timedelta | None = None
+    ) -> None:
+        """Makes Temporal retry or give up an attempt, which hears of it only from a guard."""
+        step.grant._lease._session.is_unaware = True
+        pending = self.temporal.get_async_activity_handle(task_token=step.info.task_token)
+        error = ApplicationError("it hangs", non_retryable=is_final, next_retry_delay=back_off)
+        await pending.fail(error)
+
     async def write(self, step: Step, body: str, *, intent: bool = False) -> bool:
         """Inserts a row under the step's grant. Returns False if the guard replays the write."""
 
@@ -206,7 +239,7 @@ async def run_stage(
                 temporal,
                 task_queue=stage.queue,
                 workflows=[Scripted, Misuse, Tangled],
-                activities=[stage.steered, stage.blocking],
+                activities=[stage.steered, blocking],
                 activity_executor=threads,
                 plugins=[EpochdPlugin(barriers=[pool])],
                 debug_mode=True,

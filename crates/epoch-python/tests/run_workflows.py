@@ -33,6 +33,8 @@ class Script:
     attempts: int = 0
     activity: str = "step"
     is_local: bool = False
+    #: Whether the workflow goes on after a step's failure.
+    is_tolerant: bool = False
     #: What happens after the last stage: "return", "fail", "continue", "bug" or "caught bug".
     ending: str = "return"
 
@@ -58,7 +60,9 @@ class Scripted:
     async def _body(self, script: Script) -> list[Any]:
         results = []
         for stage in script.stages:
-            results += await asyncio.gather(*(_step(script, name) for name in stage))
+            steps = (_step(script, name) for name in stage)
+            outcomes = await asyncio.gather(*steps, return_exceptions=script.is_tolerant)
+            results += [each for each in outcomes if not isinstance(each, BaseException)]
         if script.ending == "fail":
             raise ApplicationError("the run has failed")
         if script.ending == "continue":

@@ -70,7 +70,7 @@ async fn write_in_rust(cluster: &Cluster, url: &str, handle: &GrantHandle) -> Re
 #[tokio::test]
 #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test system"]
 async fn the_guides_jobs_lose_nothing() -> Result<()> {
-    run_pytest("test_lists.py").await
+    run_pytest("test_lists.py::test_no_update_is_lost_and_each_action_is_taken_once").await
 }
 
 mod slow {
@@ -139,6 +139,12 @@ mod slow {
     #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test slow"]
     async fn planted_bugs_break_the_journals_promises() -> Result<()> {
         run_pytest("test_tallies.py::test_a_planted_bug_is_found").await
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test slow"]
+    async fn planted_bugs_make_the_guides_jobs_lose_work() -> Result<()> {
+        run_pytest("test_lists.py::test_a_planted_bug_is_found").await
     }
 
     #[tokio::test]

@@ -13,17 +13,16 @@ from typing import Any
 
 import pytest
 from job_site import Site
-from run_stage import Late, Run, RunStage, Step, in_child, run_stage
-from run_workflows import Misuse, Scripted, Tangled
-from support import in_event_loop
+from run_stage import Late, RunStage, Step, blocking, failure_of, require_replays, run_stage
+from run_workflows import Misuse, Scripted
+from support import epochctl, in_event_loop
 from temporalio.api.common.v1 import Payload
 from temporalio.api.enums.v1 import EventType
 from temporalio.client import WorkflowFailureError
 from temporalio.common import RetryPolicy
 from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.converter import PayloadCodec
-from temporalio.exceptions import ApplicationError
-from temporalio.worker import Replayer, SharedStateManager, Worker
+from temporalio.worker import SharedStateManager, Worker
 
 import epochd
 from epochd.temporal import EpochdPlugin
@@ -32,26 +31,10 @@ slow = pytest.mark.slow
 pytestmark = pytest.mark.usefixtures("site")
 
 
-async def failure_of(run: Run) -> Any:
-    """Returns the innermost cause of the run's failure."""
-    with pytest.raises(WorkflowFailureError) as raised:
-        await run.result(follow_runs=False)
-    error: BaseException = raised.value
-    while error.__cause__ is not None:
-        error = error.__cause__
-    return error
-
-
 async def require_fenced(stage: RunStage, site: Site, zombie: Step) -> None:
-    with pytest.raises(epochd.Superseded):
+    with pytest.raises(epochd.GrantLost):
         await stage.write(zombie, "zombie")
     assert site.refusals(stage.scope) == ["EPOCH_SUPERSEDED"]
-
-
-async def require_replays(*runs: Run) -> None:
-    replayer = Replayer(workflows=[Scripted, Tangled], plugins=[EpochdPlugin()], debug_mode=True)
-    for run in runs:
-        await replayer.replay_workflow(await run.fetch_history())
 
 
 @in_event_loop
@@ -90,7 +73,7 @@ async def test_a_reset_run_goes_on_under_a_new_epoch(site: Site, after_steps: in
                 (await stage.step("read")).end()
             a, b = await stage.step("a"), await stage.step("b")
             assert a.grant.epoch == b.grant.epoch > zombie.grant.epoch
-            with pytest.raises(epochd.Superseded):
+            with pytest.raises(epochd.AttemptReplaced):
                 await stage.write(zombie, "zombie")
             zombie = a
         await stage.write(a, "new")
@@ -103,22 +86,41 @@ async def test_a_reset_run_goes_on_under_a_new_epoch(site: Site, after_steps: in
 
 @slow
 @in_event_loop
-async def test_a_reset_that_repeats_a_reissue_takes_another_epoch(site: Site) -> None:
+async def test_a_reset_that_copies_a_pending_step_ends_the_old_runs_later_ones(site: Site) -> None:
     async with run_stage() as stage:
-        run = await stage.start(stage.script("a"))
-        await stage.step("a")
-        with site.cluster_paused():
-            run = await stage.reset(run, 1)
-            async for event in run.fetch_history_events(wait_new_event=True):
-                scheduled = event.activity_task_scheduled_event_attributes
-                if scheduled.activity_type.name == "epochd.reissue":
-                    break
-            during_reissue = await stage.add_task(run)
-        zombie = await stage.step("a")
-        await stage.reset_to(run, during_reissue)
+        run = await stage.start(stage.script("a", "b"))
+        first = await stage.step("a")
+        during_first = await stage.add_task(run)
+        first.end()
+        zombie = await stage.step("b")
+        run = await stage.reset_to(run, during_first)
         step = await stage.step("a")
-        assert step.grant.epoch > zombie.grant.epoch
         await require_fenced(stage, site, zombie)
+        assert await stage.write(step, "a")
+        step.end()
+        (await stage.step("b")).end()
+        await run.result()
+        await require_replays(run)
+
+
+@slow
+@in_event_loop
+async def test_a_late_resume_after_a_reset_does_not_bring_a_revoked_grant_back(site: Site) -> None:
+    # The first run has two steps. After the reset, one more is refused and started again.
+    late = Late("step", after=3)
+    async with run_stage(interceptors=[late]) as stage:
+        run = await stage.start(stage.script("read", "write"))
+        (await stage.step("read")).end()
+        zombie = await stage.step("write")
+        run = await stage.reset(run, 2)
+        await late.has_arrived.wait()
+        await asyncio.to_thread(epochctl, "revoke", stage.scope)
+        await (await stage.start(stage.script("other", activity="blocking"))).result()
+        late.gate.set()
+        assert (await failure_of(run)).type == "GrantLost"
+        await require_fenced(stage, site, zombie)
+        assert (len(stage.steps), site.bodies("job", stage.id)) == (2, ["other"])
+        assert not (await stage.state())["held"]
 
 
 @slow
@@ -286,45 +288,18 @@ async def test_a_step_of_a_lost_grant_is_not_retried_and_acquires_nothing() -> N
 
 
 @slow
-@pytest.mark.parametrize("has_written", [False, True])
-@in_event_loop
-async def test_a_steps_stuck_attempt_has_no_second_and_no_late_effect(
-    site: Site, has_written: bool
-) -> None:
-    async with run_stage() as stage:
-        run = await stage.start(stage.script("a", "b", beat_seconds=3))
-        stuck = await stage.step("a")
-        # The attempt behaves like a paused process, which has seen neither loss nor cancellation.
-        stuck.grant._lease._session.is_unaware = True
-        stuck.grant._lease.attempt.limit = None
-        if has_written:
-            await stage.write(stuck, "a", intent=True)
-        retry = await stage.step("a")
-        assert await stage.write(retry, "a", intent=True) != has_written
-        retry.end()
-        following = await stage.step("b")
-        await stage.write(following, "b")
-        with pytest.raises(epochd.AttemptReplaced):
-            await stage.write(stuck, "late")
-        stuck.end(ApplicationError("late", non_retryable=True))
-        following.end()
-        await run.result()
-        assert site.bodies("job", stage.id) == ["a", "b"]
-
-
-@slow
 @pytest.mark.parametrize("is_local", [False, True])
 @in_event_loop
-async def test_blocking_and_local_activities_find_the_grant(is_local: bool) -> None:
+async def test_blocking_activities_write_after_an_async_barrier(site: Site, is_local: bool) -> None:
     async with run_stage() as stage:
         run = await stage.start(stage.script("a", "b", activity="blocking", is_local=is_local))
         first, second = await run.result()
-        assert first == second > 0
+        assert (first < second, site.bodies("job", stage.id)) == (True, ["a", "b"])
 
 
 @slow
 @in_event_loop
-async def test_activities_in_a_process_pool_find_the_grant_and_its_loss() -> None:
+async def test_activities_in_a_process_pool_find_the_grant_and_its_loss(site: Site) -> None:
     processes = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(1, processes) as pool, processes.Manager() as manager:
         async with run_stage() as stage:
@@ -333,17 +308,17 @@ async def test_activities_in_a_process_pool_find_the_grant_and_its_loss() -> Non
                 stage.temporal,
                 task_queue=stage.queue,
                 workflows=[Scripted],
-                activities=[in_child],
+                activities=[blocking],
                 activity_executor=pool,
                 max_concurrent_activities=1,
                 shared_state_manager=SharedStateManager.create_from_multiprocessing(manager),
-                plugins=[EpochdPlugin(client=stage.client)],
+                plugins=[EpochdPlugin(client=stage.client, barriers=[stage.pool])],
                 debug_mode=True,
             ):
-                run = await stage.start(stage.script("a", "b", activity="in_child"))
+                run = await stage.start(stage.script("a", "b", activity="blocking"))
                 first, second = await run.result()
-                assert first == second > 0
-                run = await stage.start(stage.script("release", "b", activity="in_child"))
+                assert (first < second, site.bodies("job", stage.id)) == (True, ["a", "b"])
+                run = await stage.start(stage.script("release", "b", activity="blocking"))
                 with pytest.raises(WorkflowFailureError) as raised:
                     await run.result()
                 failure: Any = raised.value.cause.__cause__

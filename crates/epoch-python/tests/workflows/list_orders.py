@@ -30,7 +30,7 @@ class Order(TypedDict, total=False):
     #: "alone" for a whole job, or one of its steps: "begin", "read", "update", "act" or "finish".
     operation: str
     resource: str
-    #: The SQLite file, the folder, or the URL of the database or gateway.
+    #: The SQLite file, or the URL of the database, folder or gateway.
     address: str
     #: The list's id. Its scope is `jobs/` and the id.
     id: str

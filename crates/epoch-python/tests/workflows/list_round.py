@@ -183,10 +183,10 @@ class Round:
                 self.figures[f"late {left}s refused: {attempt.report['error'].split(':')[0]}"] += 1
 
     def _await(self, attempt: Attempt) -> None:
-        for locker in [zombie for zombie in self._zombies if zombie.point == "commit"]:
-            if not attempt.reports_within(_OVERTAKE_SECONDS):
+        for zombie in self._zombies.copy():
+            if zombie.point == "commit" and not attempt.reports_within(_OVERTAKE_SECONDS):
                 self.figures["late commits that a successor waited for"] += 1
-                self._advance(locker)
+                self._advance(zombie)
         attempt.receive()
         if "word" in attempt.report:
             self._acknowledged.add(attempt.report["word"])

@@ -73,7 +73,7 @@ class Stores:
     def address(self, resource: str) -> str:
         if resource == SQLITE:
             return str(self._file())
-        folder = str(self._folder / "objects")
+        folder = (self._folder / "objects").as_uri()
         return {POSTGRES: self._url, FOLDER: folder, GATEWAY: self._gateway}[resource]
 
     def words(self, resource: str, id: str) -> list[str]:
@@ -93,9 +93,10 @@ class Stores:
         reader = epochd.ObjectStore(self.address(FOLDER)).reader(f"jobs/{id}")
         found = reader.get("list", default="")
         words = found.data.decode().split()
-        words += [each.key.removeprefix("actions/") for each in reader.list("actions/").objects]
-        # A doubled action overwrites its own object, but each write raises the revision.
-        return words + ["a write without a word of its own"] * 2 * (found.revision > len(words))
+        words += [key.removeprefix("actions/") for key in reader.list("actions/").objects]
+        # A doubled action overwrites its own object, and shows only in the revision. The last word
+        # stands for it.
+        return words + words[-1:] * (found.revision - len(words))
 
     def _file(self) -> Path:
         """Returns the calling thread's SQLite file, because a paused writer locks a whole file."""

@@ -26,6 +26,7 @@ client = epochd.connect(ttl="10m", deadline="1m")
 pool = ConnectionPool(os.environ["DATABASE_URL"], max_size=20, open=True)
 shared = httpx.Client(timeout=60)
 store_at = functools.cache(epochd.ObjectStore)
+gateway_at = functools.cache(epochd.Gateway)
 
 
 class Resource(Protocol):
@@ -55,7 +56,10 @@ class Database:
             self._reach({"point": "commit"})
 
     def act(self, g: epochd.Grant, word: str, intent: str) -> None:
-        options: dict[str, Any] = {} if self._bug == Bug.NO_INTENT else {"intent": intent}
+        # On PostgreSQL the retry may run in TypeScript, whose statement has other placeholders.
+        options: dict[str, Any] = {"intent": intent, "payload": None if self._file else word}
+        if self._bug == Bug.NO_INTENT:
+            options = {}
         if self._bug == Bug.ONE_INTENT:
             options = {"intent": word.rpartition(".")[0], "payload": "the same for each statement"}
         with self._connection() as db:
@@ -87,7 +91,7 @@ class Folder:
 
 class Api:
     def __init__(self, order: Order) -> None:
-        self._gateway, self._bug = epochd.Gateway(order["address"]), order["bug"]
+        self._gateway, self._bug = gateway_at(order["address"]), order["bug"]
         self._url = f"{order['address']}/{order['id']}"
         has_barrier = order["has_barrier"] and self._bug != Bug.UNFENCED_READ
         self.barriers: list[object] = [self._gateway] if has_barrier else []
@@ -187,6 +191,7 @@ def resource_of(order: Order, reach: Reach) -> Iterator[Resource]:
         yield Api(order)
     else:
         with closing(sqlite3.connect(order["address"], timeout=60)) as file:
+            file.execute("PRAGMA synchronous = OFF")
             yield Database(order, reach, file)
 
 

@@ -100,7 +100,7 @@ def test_no_update_is_lost_and_each_action_is_taken_once(table: Table) -> None:
     print(f"in {time.monotonic() - began:.0f} s, {len(violations)} rounds with a violation")
     for name, figure in sorted(figures.items()):
         print(f"{figure:7}  {name}")
-    assert violations == []
+    assert not violations, "\n".join(map(str, violations))
     required = [f"late writes refused on {resource}" for resource in RESOURCES]
     required += [f"attempts paused before a {point}" for point in ("resume", "write", "commit")]
     required += ["late resumes refused", f"attempts in {TYPESCRIPT}"]
@@ -121,8 +121,13 @@ def test_no_update_is_lost_and_each_action_is_taken_once(table: Table) -> None:
 def test_a_planted_bug_is_found(
     table: Table, bug: Bug, resource: str, is_in_steps: bool, broken: str
 ) -> None:
-    for number in range(SEARCH_ROUNDS_MAX):
-        if broken in table.play(number, resource, is_in_steps, bug).violations:
-            print(f"\n{bug.value}: a {broken} within {(number + 1) * JOBS_PER_ROUND} jobs")
-            return
+    def is_found(number: int) -> bool:
+        return broken in table.play(number, resource, is_in_steps, bug).violations
+
+    with ThreadPoolExecutor(LANES) as lanes:
+        for number, was_found in enumerate(lanes.map(is_found, range(SEARCH_ROUNDS_MAX))):
+            if was_found:
+                lanes.shutdown(cancel_futures=True)
+                print(f"\n{bug.value}: a {broken} within {(number + 1) * JOBS_PER_ROUND} jobs")
+                return
     pytest.fail(f"no {broken} in {SEARCH_ROUNDS_MAX} rounds")

@@ -35,6 +35,7 @@ interface Resource {
 }
 
 const UPSERT = 'INSERT INTO list VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET body = $2';
+const INSERT = 'INSERT INTO action VALUES ($1, $2)';
 const client = connect({ ttl: '10m', deadline: '1m' });
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL, max: 20 }).on('error', () => undefined);
 
@@ -50,7 +51,7 @@ function database({ id }: Order, reach: Reach): Resource {
         await tx.query(UPSERT, [id, body]);
         await reach({ point: 'commit' });
       }),
-    act: (g, word, intent) => g.execute(pool, 'INSERT INTO action VALUES ($1, $2)', [id, word], { intent }),
+    act: (g, word, intent) => g.execute(pool, INSERT, [id, word], { intent, payload: word }),
   };
 }
 
