@@ -1,6 +1,6 @@
 //! A guard's refusals, and their mapping to the public reasons.
 
-use crate::id::{Epoch, Incarnation};
+use crate::id::{ClusterId, Epoch, Incarnation};
 use crate::name::Scope;
 use crate::reason::Reason;
 use crate::verify::VerifyError;
@@ -29,6 +29,17 @@ pub enum Refusal {
         "the certificate has no holder and is valid only for barriers; a write needs the certificate of a grant"
     )]
     Holderless,
+    /// A SQLite file belongs to another cluster, or cannot tell to which one it belongs.
+    #[error(
+        "{} (upgrade step \"Name a SQLite file's cluster\" in the changelog of 0.3.0)",
+        wrong_cluster(*named, *presented)
+    )]
+    WrongCluster {
+        /// The cluster that the file names, if any.
+        named: Option<ClusterId>,
+        /// The certificate's cluster.
+        presented: ClusterId,
+    },
     /// The fence has a higher epoch than the certificate. This is also returned if the fence was
     /// [forgotten](Self::forgotten), and may have had a higher epoch.
     #[error("{}", superseded(*presented, *fence, *intent_recorded))]
@@ -71,6 +82,22 @@ pub enum Refusal {
     },
 }
 
+fn wrong_cluster(named: Option<ClusterId>, presented: ClusterId) -> String {
+    let install = "epochctl guard install --database FILE --pin PIN";
+    match named {
+        Some(named) => format!(
+            "the SQLite file belongs to cluster {named}, the certificate to {presented}; check the \
+             endpoints and the file's path; if the cluster was replaced on purpose, the file's \
+             owner runs `{install} --replace-pin` once"
+        ),
+        None => format!(
+            "the SQLite file names no cluster, and has fences of another incarnation than this \
+             certificate of cluster {presented}; check the endpoints and the file's path; if that \
+             cluster was restored or replaced, the file's owner runs `{install}` once"
+        ),
+    }
+}
+
 fn superseded(presented: Epoch, fence: Epoch, intent_recorded: bool) -> String {
     if presented == fence {
         return format!(
@@ -110,6 +137,7 @@ impl Refusal {
                 Reason::CertificateInvalid
             }
             Self::Certificate(error) => error.reason(),
+            Self::WrongCluster { .. } => Reason::WrongCluster,
             Self::Superseded { .. } => Reason::EpochSuperseded,
             Self::IncarnationVoid { .. } => Reason::IncarnationVoid,
             Self::Forked { .. } => Reason::EpochForked,

@@ -45,6 +45,24 @@ statements! {
 
     READ_VERSION = "SELECT version FROM main.epoch_meta WHERE only = 1";
 
+    // Every writer runs this statement, so that the table also comes back after an older backup was
+    // restored into the open file. Programs of version 0.2.0 ignore the table.
+    CLUSTER = "CREATE TABLE IF NOT EXISTS main.epoch_cluster (
+        only INTEGER PRIMARY KEY CHECK (only = 1), cluster TEXT NOT NULL) STRICT";
+
+    HAS_CLUSTER = "SELECT 1 FROM main.sqlite_schema WHERE name = 'epoch_cluster'";
+
+    READ_CLUSTER = "SELECT cluster FROM main.epoch_cluster";
+
+    SET_CLUSTER = "REPLACE INTO main.epoch_cluster (only, cluster) VALUES (1, :cluster)";
+
+    // An incarnation belongs to one cluster, so a file whose fences and floors all have the
+    // certificate's is that cluster's. Any other incarnation may be a restore's or an intruder's.
+    ADOPT_CLUSTER = "INSERT INTO main.epoch_cluster (only, cluster) SELECT 1, :cluster
+        WHERE NOT EXISTS (SELECT 1 FROM main.epoch_fence WHERE incarnation <> :incarnation)
+        AND NOT EXISTS (
+            SELECT 1 FROM main.epoch_prefix WHERE floor_incarnation NOT IN ('', :incarnation))";
+
     READ_FENCE = "SELECT incarnation, epoch, log_group, log_term, log_leader, log_index, log_offset,
         holder, grant_hash, revision FROM main.epoch_fence WHERE scope = :scope";
 

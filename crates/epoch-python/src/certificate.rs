@@ -1,6 +1,7 @@
 //! The fencing decision, for the guard whose SQL runs in Python, and for users' own resources.
 
 use std::error::Error;
+use std::fmt::Display;
 
 use epoch_core::{
     Advance, Epoch, Fence, FenceText, Grant, Intent, IntentRecord, PayloadDigest, Position,
@@ -48,12 +49,14 @@ impl FenceColumns {
                 grant,
             })
         };
-        parse().map_err(|error| {
-            let message = format!("the table epoch_fence holds a row that is not valid ({error})");
-            ErrorDetail::refused(Reason::NotReady, message)
-                .with("next_step", "restore the database and reseed its fences")
-        })
+        parse().map_err(|error| invalid_row("epoch_fence", error))
     }
+}
+
+fn invalid_row(table: &str, error: impl Display) -> ErrorDetail {
+    let message = format!("the table {table} holds a row that is not valid ({error})");
+    ErrorDetail::refused(Reason::NotReady, message)
+        .with("next_step", "restore the database and reseed its fences")
 }
 
 /// The decision on a write. Its parts are whether the write is a replay, whether the fence rises,
@@ -69,6 +72,20 @@ pub(crate) struct NativeCertificate(pub(crate) epoch_core::Certificate);
 impl NativeCertificate {
     fn scope(&self) -> &str {
         self.0.scope().as_str()
+    }
+
+    fn cluster(&self) -> String {
+        self.0.claims().cluster().to_string()
+    }
+
+    /// Returns, as JSON, the refusal by a SQLite file that names another cluster, or none.
+    fn wrong_cluster(&self, named: Option<&str>) -> Result<String, ErrorDetail> {
+        let named = named.map(str::parse).transpose();
+        let refusal = Refusal::WrongCluster {
+            named: named.map_err(|error| invalid_row("epoch_cluster", error))?,
+            presented: self.0.claims().cluster(),
+        };
+        Ok(self.refused(&refusal).of_kind("refused").to_json())
     }
 
     /// Applies the fencing rule to a stored text, and returns the text to store. Only for a

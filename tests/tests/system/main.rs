@@ -59,6 +59,7 @@ mod run;
 mod runbook;
 mod script;
 mod slow_network;
+mod sqlite_files;
 mod storage;
 mod stored_formats;
 mod surface;

@@ -16,7 +16,7 @@ use super::error::{GuardError, WriteError};
 use super::refusals::{self, AuditedRequest, RefusalRecord};
 use super::request::{Admitted, Presented, Write};
 use super::settings::SqliteSettings;
-use super::{business, fence, intents, protect, retention, schema};
+use super::{business, cluster, fence, intents, protect, retention, schema};
 
 /// Guards writes to SQLite databases. One guard serves any number of databases that have its
 /// tables.
@@ -143,7 +143,7 @@ impl SqliteGuard {
             .is_planted()
             .then(|| fence::read(connection, scope));
         let transaction = self.begin(connection)?;
-        if let Some(refusal) = retention::floor_refusal(&transaction, scope, certificate)? {
+        if let Some(refusal) = cluster::first_refusal(&transaction, scope, certificate)? {
             return Ok(Err(refusal));
         }
         let row = fence::read(&transaction, scope)?;
@@ -243,7 +243,7 @@ impl SqliteGuard {
         };
         self.verify_and_run(connection, &request, certificate.into(), |certificate| {
             let transaction = self.begin(connection)?;
-            if let Some(refusal) = retention::floor_refusal(&transaction, scope, certificate)? {
+            if let Some(refusal) = cluster::first_refusal(&transaction, scope, certificate)? {
                 return Ok(Err(refusal));
             }
             let current = fence::read(&transaction, scope)?.map(|row| row.fence);

@@ -9,6 +9,7 @@
 
 mod barrier;
 mod business;
+mod cluster;
 mod error;
 mod fence;
 mod guard;

@@ -98,7 +98,7 @@ async fn a_wrong_command_for_a_sqlite_file_names_its_cause() -> Result<()> {
         .exits(2, &["no tables of a guard"])?;
     guard(&site, "install").await?.exits(0, &[])?;
     for (line, cause) in [
-        ("install --writer app", "only --set"),
+        ("install --writer app", "only --pin and --set"),
         ("install --set signatures=2", "no setting"),
         ("install --set intent_age=soon", "not a duration"),
         ("forget jobs/ --after 1d", "intent_age"),

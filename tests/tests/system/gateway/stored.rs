@@ -2,11 +2,20 @@
 //! works.
 
 use anyhow::Result;
+use epoch_guard::sqlite::SqliteGuard;
 use serde_json::json;
 
 use super::answer::{Call as _, IN_DOUBT, IN_FLIGHT};
 use super::process::Gateway;
 use super::site::{BY_PATH, Site};
+
+/// Creates the site's ledger from a dump of another cluster's, and gives it to the site's cluster.
+fn store_ledger(site: &Site, dump: &str) -> Result<()> {
+    let ledger = rusqlite::Connection::open(&site.ledger)?;
+    ledger.execute_batch(dump)?;
+    let cluster = site.cluster.pin()?.cluster;
+    Ok(SqliteGuard::set_cluster(&ledger, cluster)?)
+}
 
 /// If the digest of a request changed between versions, each retry across an upgrade would be
 /// refused or forwarded again.
@@ -20,7 +29,7 @@ async fn a_stored_ledger_replays_its_answers_and_resolves_its_doubt() -> Result<
         // says.
         .replace("01a2c085-45d8", "00000000-0001");
     let unexpired = "UPDATE epoch_intent SET recorded_at_ms = unixepoch() * 1000";
-    rusqlite::Connection::open(&site.ledger)?.execute_batch(&(dump + unexpired))?;
+    store_ledger(&site, &(dump + unexpired))?;
     assert_eq!(site.call("doubt").await?["state"], "in_doubt");
     site.upstream.set_page("/sent/1", 200, r#"{"id":1}"#);
     let (gateway, mail) = (
@@ -72,7 +81,7 @@ async fn a_job_that_is_retried_across_the_upgrade_from_format_4_has_one_effect()
         include_str!("../../../samples/ledger-4.sql").replace("01a2dfcf-8d19", "00000000-0001");
     let recent = "UPDATE epoch_intent SET recorded_at_ms = unixepoch() * 1000;
         UPDATE epoch_call SET begun_at_ms = unixepoch() * 1000, doubt_at_ms = 0";
-    rusqlite::Connection::open(&site.ledger)?.execute_batch(&(dump + recent))?;
+    store_ledger(&site, &(dump + recent))?;
     let gateway = site.gateway(&format!("{BY_PATH}{SETTINGS}")).await?;
     let retry = |grant: &_, key| {
         let write = gateway.write(grant, key).body("first");

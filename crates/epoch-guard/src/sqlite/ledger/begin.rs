@@ -26,7 +26,7 @@ use rusqlite::{named_params, params};
 use super::{LedgerBatch, corrupt};
 use crate::ledger::{Begun, CALL_LEASE_MS, Call, Entry, Matched, Matching, REQUEST_BYTES};
 use crate::sqlite::statement::{execute, query_row};
-use crate::sqlite::{GuardError, fence, intents, retention};
+use crate::sqlite::{GuardError, cluster, fence, intents};
 
 /// A used proof is kept this long after it has expired, in case the clock steps back.
 const PROOF_KEPT_MS: u64 = 60_000;
@@ -60,7 +60,7 @@ impl LedgerBatch<'_> {
         let scope = &entry.scope;
         let certificate = &*entry.certificate;
         self.entries += 1;
-        if let Some(refusal) = retention::floor_refusal(db, scope, certificate)? {
+        if let Some(refusal) = cluster::first_refusal(db, scope, certificate)? {
             return without_intent(refused(&refusal));
         }
         let row = fence::read(db, scope)?;

@@ -2,6 +2,7 @@
 //! themselves.
 
 mod bounds;
+mod cluster;
 mod fences;
 mod intents;
 mod jobs;
@@ -217,12 +218,16 @@ fn token(scope: &Scope, fence: Fence) -> String {
 
 /// A token that is signed by key 1 and valid for 30 days.
 fn token_at(scope: &Scope, fence: Fence, now_ms: u64) -> String {
+    token_of(cluster(), scope, fence, now_ms)
+}
+
+fn token_of(cluster: ClusterId, scope: &Scope, fence: Fence, now_ms: u64) -> String {
     let validity = Validity {
         issued_at_s: now_ms / 1000,
         expires_at_s: now_ms / 1000 + 30 * 86_400,
         jti: "one".to_owned(),
     };
-    let claims = Claims::new(cluster(), scope.clone(), fence, validity).unwrap();
+    let claims = Claims::new(cluster, scope.clone(), fence, validity).unwrap();
     SigningKey::from_seed(&[1; 32])
         .unwrap()
         .sign(&claims)

@@ -19,7 +19,8 @@ pub(crate) struct InstallArgs {
     #[command(flatten)]
     database: DatabaseArgs,
     /// The cluster to trust, as `key pin` prints it. Needed the first time only. To prepare for a
-    /// new root key, give OLD,NEW. Afterwards, NEW alone drops the old pin.
+    /// new root key, give OLD,NEW. Afterwards, NEW alone drops the old pin. A SQLite file stores
+    /// only the pin's cluster.
     #[arg(long)]
     pin: Option<Pins>,
     /// Replace the pins, even if --pin has none of them. The fences stay.
@@ -56,7 +57,8 @@ impl InstallArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
         if let Some(file) = self.database.file() {
             self.refuse_postgres_flags()?;
-            return sqlite::install(cli, file, &self.set);
+            let cluster = self.pin.as_ref().map(Pins::cluster);
+            return sqlite::install(cli, file, &self.set, cluster, self.replace_pin);
         }
         let mut connection = self.database.open(cli).await?;
         install(cli, &mut connection, &self).await?;
@@ -71,10 +73,10 @@ impl InstallArgs {
     fn refuse_postgres_flags(&self) -> CliResult {
         let roles = [&self.writer, &self.gateway, &self.maintainer];
         let has_roles = self.owner.is_some() || roles.iter().any(|names| !names.is_empty());
-        if has_roles || self.pin.is_some() || self.bundle.is_some() {
+        if has_roles || self.bundle.is_some() {
             return Err(CliError::usage(
-                "a SQLite file stores no pin, bundle or role",
-                "give only --set, and give the pin to its writers",
+                "a SQLite file stores no bundle or role",
+                "give only --pin and --set",
             ));
         }
         Ok(())

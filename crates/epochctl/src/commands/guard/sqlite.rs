@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use epoch_core::error_chain;
+use epoch_core::{ClusterId, Reason, error_chain};
 use epoch_guard::sqlite::{GuardError, RetentionError, SqliteGuard};
 use epoch_proto::duration;
 use rusqlite::Connection;
@@ -21,6 +21,8 @@ pub(super) fn install(
     cli: &Globals,
     file: &Path,
     settings: &[(String, String)],
+    cluster: Option<ClusterId>,
+    replaces_cluster: bool,
 ) -> CliResult<ExitCode> {
     let mut intent_age = None;
     for (name, value) in settings {
@@ -32,10 +34,24 @@ pub(super) fn install(
         intent_age =
             Some(age.map_err(|error| wrong(format!("{value:?} is not a duration: {error}")))?);
     }
-    change(cli, file, |db| {
-        SqliteGuard::install(db)?;
-        intent_age.map_or(Ok(()), |age| SqliteGuard::set_intent_age(db, age))
-    })
+    let db = open_to_write(cli, file)?;
+    let failed = |error| failed(file, &error);
+    SqliteGuard::install(&db).map_err(failed)?;
+    if let Some(cluster) = cluster {
+        let named = SqliteGuard::cluster(&db).map_err(failed)?;
+        if let Some(named) = named.filter(|named| *named != cluster && !replaces_cluster) {
+            let message = format!("the file belongs to cluster {named}, and --pin to {cluster}");
+            return Err(CliError::refused(Reason::WrongCluster, message)
+                .with_next_step("if the cluster was replaced on purpose, add --replace-pin"));
+        }
+    }
+    if let Some(age) = intent_age {
+        SqliteGuard::set_intent_age(&db, age).map_err(|error| not_changed(file, error))?;
+    }
+    if let Some(cluster) = cluster {
+        SqliteGuard::set_cluster(&db, cluster).map_err(failed)?;
+    }
+    print(cli, file, &db)
 }
 
 /// Sets the rule for forgetting the scopes under `prefix`, or removes the rule if `after` is `None`.
@@ -45,10 +61,13 @@ pub(super) fn forget(
     prefix: &str,
     after: Option<Duration>,
 ) -> CliResult<ExitCode> {
-    change(cli, file, |db| match after {
-        Some(after) => SqliteGuard::forget(db, prefix, after),
-        None => SqliteGuard::stop_forgetting(db, prefix),
-    })
+    let db = open_to_write(cli, file)?;
+    let changed = match after {
+        Some(after) => SqliteGuard::forget(&db, prefix, after),
+        None => SqliteGuard::stop_forgetting(&db, prefix),
+    };
+    changed.map_err(|error| not_changed(file, error))?;
+    print(cli, file, &db)
 }
 
 pub(super) fn status(cli: &Globals, file: &Path) -> CliResult<ExitCode> {
@@ -56,32 +75,29 @@ pub(super) fn status(cli: &Globals, file: &Path) -> CliResult<ExitCode> {
     print(cli, file, &db)
 }
 
-fn change(
-    cli: &Globals,
-    file: &Path,
-    operation: impl FnOnce(&Connection) -> Result<(), RetentionError>,
-) -> CliResult<ExitCode> {
-    let db = sqlite_file::open_to_write(cli, file).map_err(|error| unusable(file, &*error))?;
-    match operation(&db) {
-        Ok(()) => print(cli, file, &db),
-        Err(RetentionError::Guard(error)) => Err(failed(file, &error)),
-        Err(error) => Err(CliError::usage(
-            error,
-            "`epochctl guard status` shows the settings",
-        )),
+fn open_to_write(cli: &Globals, file: &Path) -> CliResult<Connection> {
+    sqlite_file::open_to_write(cli, file).map_err(|error| unusable(file, &*error))
+}
+
+fn not_changed(file: &Path, error: RetentionError) -> CliError {
+    match error {
+        RetentionError::Guard(error) => failed(file, &error),
+        error => CliError::usage(error, "`epochctl guard status` shows the settings"),
     }
 }
 
-/// Prints the status. The JSON has the same field names as the PostgreSQL guard's status.
+/// Prints the status. The settings and rules have the same JSON as in the PostgreSQL guard's status.
 fn print(cli: &Globals, file: &Path, db: &Connection) -> CliResult<ExitCode> {
     let retention = SqliteGuard::retention(db).map_err(|error| failed(file, &error))?;
+    let cluster = SqliteGuard::cluster(db).map_err(|error| failed(file, &error))?;
     let intent_age = age_text(duration::ceil_ms(retention.intent_age));
     let forgetting: Vec<_> = retention.forgetting.into_iter().map(|rule| {
         let floor = rule.floor.map(|(incarnation, epoch)| json!({"incarnation": incarnation, "epoch": epoch}));
         json!({"prefix": rule.prefix, "after_ms": rule.after.map(duration::ceil_ms), "floor": floor})
     }).collect();
-    let status = json!({"settings": {"intent_age": intent_age}, "forgetting": forgetting});
-    let mut rows = vec![("intent_age", intent_age)];
+    let status = json!({"cluster": cluster, "settings": {"intent_age": intent_age}, "forgetting": forgetting});
+    let cluster = cluster.map_or_else(|| "none yet".to_owned(), |cluster| cluster.to_string());
+    let mut rows = vec![("cluster", cluster), ("intent_age", intent_age)];
     rows.extend(forgetting.iter().flat_map(forgetting_rows));
     let text = aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]));
     cli.printer.result(&status, || text)?;
