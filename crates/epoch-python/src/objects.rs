@@ -1,4 +1,6 @@
 //! The guard for object stores and folders. Each call answers its ticket with JSON.
+//!
+//! The reads are `Unfenced`, because Python calls `advance` before a grant's first read.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,7 +8,7 @@ use std::time::Duration;
 
 use epoch_core::{IntentId, Refusal, Scope};
 use epoch_guard::document::{Denied, IntentLifetime};
-use epoch_guard::object::{Batch, Key, ObjectError, ObjectGuard, Symlinks, Write};
+use epoch_guard::object::{Batch, Key, ObjectError, ObjectGuard, Symlinks, Unfenced, Write};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use serde_json::{Value, json};
@@ -125,11 +127,11 @@ impl NativeStore {
         self.start(ticket, false, |guard, end| async move {
             // The loop repeats only if the object was stored between the two reads.
             let download = loop {
-                let missing = match guard.get(&scope, &key).await {
+                let missing = match guard.get(Unfenced(&scope), &key).await {
                     Err(error @ ObjectError::NotFound { .. }) => ErrorDetail::from(error),
                     download => break download?,
                 };
-                let now = guard.list(&scope).await?;
+                let now = guard.list(Unfenced(&scope)).await?;
                 if now
                     .as_ref()
                     .is_none_or(|listing| !listing.objects.contains_key(&key))
@@ -152,7 +154,7 @@ impl NativeStore {
         let keys = keys.into_iter().map(Key::try_from);
         let keys: Vec<Key> = keys.collect::<Result<_, _>>()?;
         self.start(ticket, false, |guard, end| async move {
-            let listing = guard.list(&scope).await?;
+            let listing = guard.list(Unfenced(&scope)).await?;
             let revision = listing.as_ref().map_or(0, |listing| listing.state.revision);
             let mut sizes = Vec::new();
             for key in &keys {
@@ -177,7 +179,7 @@ impl NativeStore {
     fn get_folder(&self, scope: &str, prefix: String, folder: PathBuf, ticket: Ticket) -> Started {
         let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
         self.start(ticket, false, |guard, end| async move {
-            let saving = guard.get_folder(&scope, &prefix, &folder, end.into_progress());
+            let saving = guard.get_folder(Unfenced(&scope), &prefix, &folder, end.into_progress());
             Ok(json!(saving.await?.revision))
         })
     }
@@ -185,7 +187,7 @@ impl NativeStore {
     fn list(&self, scope: &str, prefix: String, ticket: Ticket) -> Started {
         let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
         self.start(ticket, false, |guard, _| async move {
-            let listing = guard.list(&scope).await?;
+            let listing = guard.list(Unfenced(&scope)).await?;
             let (revision, mut objects) = listing
                 .map(|listing| (listing.state.revision, listing.objects))
                 .unwrap_or_default();

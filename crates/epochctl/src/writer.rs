@@ -18,9 +18,9 @@ use crate::output::pairs;
 const BUNDLE_POLLS: u32 = 400;
 const BUNDLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-#[derive(Debug, Default, clap::Args)]
+#[derive(Debug, clap::Args)]
 pub(crate) struct WriterArgs {
-    /// The scope that is written to. `run` sets the variable.
+    /// The scope. `run` sets the variable.
     #[arg(long, env = "EPOCH_SCOPE", allow_hyphen_values = true)]
     scope: Option<Scope>,
     /// The certificate, or `@FILE`. Default: the one that `run` keeps in EPOCH_CERT_FILE.
@@ -70,9 +70,38 @@ pub(crate) struct VerifiedWriter {
 }
 
 impl WriterArgs {
+    pub(crate) fn scope(&self) -> CliResult<Scope> {
+        self.scope.clone().ok_or_else(|| {
+            CliError::usage(
+                "there is no scope",
+                "give --scope, or run this under `epochctl run`",
+            )
+        })
+    }
+
+    /// Returns a reader's grant: that of `--certificate`, or that of `run` if it is for this scope.
+    pub(crate) async fn verify_if_any(&self, cli: &Globals) -> CliResult<Option<VerifiedWriter>> {
+        if self.certificate.is_some() {
+            return self.verify(cli).await.map(Some);
+        }
+        if run_file("EPOCH_CERT_FILE").is_none() {
+            return Ok(None);
+        }
+        let scope = self.scope()?;
+        match self.verify(cli).await {
+            Ok(writer) => Ok((*writer.certificate.scope() == scope).then_some(writer)),
+            // The command reads a different scope from the one that `run` holds, so an error about the
+            // grant of `run` does not matter.
+            Err(_) if std::env::var("EPOCH_SCOPE").is_ok_and(|own| own != scope.as_str()) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     pub(crate) async fn verify(&self, cli: &Globals) -> CliResult<VerifiedWriter> {
         let token = self.token()?;
-        let scope = required_scope(self.scope.clone())?;
+        let scope = self.scope()?;
         let (certificate, chain) = self.verify_token(cli, &token).await?;
         Ok(VerifiedWriter {
             scope,
@@ -145,36 +174,7 @@ fn run_file(variable: &str) -> Option<PathBuf> {
         .map(PathBuf::from)
 }
 
-pub(crate) fn required_scope(scope: Option<Scope>) -> CliResult<Scope> {
-    scope.ok_or_else(|| {
-        CliError::usage(
-            "there is no scope",
-            "give --scope, or run this under `epochctl run`",
-        )
-    })
-}
-
 impl VerifiedWriter {
-    /// Returns the grant of the surrounding `run`, if there is such a grant and it is for `scope`.
-    pub(crate) async fn of_run(cli: &Globals, scope: &Scope) -> CliResult<Option<Self>> {
-        if run_file("EPOCH_CERT_FILE").is_none() {
-            return Ok(None);
-        }
-        let args = WriterArgs {
-            scope: Some(scope.clone()),
-            ..WriterArgs::default()
-        };
-        match args.verify(cli).await {
-            Ok(writer) => Ok((writer.certificate.scope() == scope).then_some(writer)),
-            // The command reads a different scope from the one that `run` holds, so an error about the
-            // grant of `run` does not matter.
-            Err(_) if std::env::var("EPOCH_SCOPE").is_ok_and(|own| own != scope.as_str()) => {
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
-    }
-
     pub(crate) fn print_receipt(&self, cli: &Globals, raised: bool) -> CliResult {
         let receipt = epoch_core::Receipt {
             resource: String::new(),

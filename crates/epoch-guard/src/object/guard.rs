@@ -20,6 +20,7 @@ use super::location::Location;
 use super::pointer::{DATA, Key, Listing, Objects, POINTER};
 use super::progress::Progress;
 use super::prune;
+use super::reader::{Reader, Unfenced};
 use super::retention::{self, RETENTION_FOLDER};
 use super::save::{self, SavedFolder};
 use super::source::{Source, Sources};
@@ -34,6 +35,8 @@ const PROBE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Guards any number of scopes below one prefix or folder. It probes the store before a write,
 /// unless it has done so in the last ten minutes.
+///
+/// A read takes a [`Reader`]. With a grant's certificate, it raises the fence first.
 ///
 /// Every method can fail with [`ObjectError::Store`], [`ObjectError::Unavailable`] or
 /// [`ObjectError::Damaged`]. A method that takes a certificate can also be
@@ -231,22 +234,30 @@ impl ObjectGuard {
 
     /// Returns the scope's fence, revision and objects, or `None` if the scope has not seen a
     /// certificate yet.
-    pub async fn list(&self, scope: &Scope) -> Result<Option<Listing>, ObjectError> {
-        Ok(ReadPointer::of(self.location.store(), &stored_name(scope))
-            .await?
-            .listing)
+    pub async fn list(&self, reader: impl Reader) -> Result<Option<Listing>, ObjectError> {
+        let (store, scope) = (self.location.store(), reader.scope());
+        let folder = stored_name(scope);
+        let read = ReadPointer::of(store, &folder).await?;
+        let is_raised = |certificate| read.state().is_some_and(|state| state.is_at(certificate));
+        // Only a grant's first read needs the barrier, which also probes the store.
+        let Some(certificate) = reader.barrier().filter(|own| !is_raised(own)) else {
+            return Ok(read.listing);
+        };
+        Box::pin(self.advance(scope, certificate)).await?;
+        Ok(ReadPointer::of(store, &folder).await?.listing)
     }
 
     /// Begins to read an object, or fails with [`ObjectError::NotFound`].
     ///
     /// Each call reads the scope's whole list of objects. For many objects, use
     /// [`get_listed`](Self::get_listed) or [`get_folder`](Self::get_folder).
-    pub async fn get(&self, scope: &Scope, key: &Key) -> Result<Download, ObjectError> {
+    pub async fn get(&self, reader: impl Reader, key: &Key) -> Result<Download, ObjectError> {
+        let scope = reader.scope();
         let mut missing = None;
         // The loop repeats only if the object was replaced and swept between the two reads.
         loop {
             let listing = self
-                .list(scope)
+                .list(reader)
                 .await?
                 .ok_or_else(|| ObjectError::NotFound {
                     scope: scope.clone(),
@@ -276,7 +287,7 @@ impl ObjectGuard {
         }
         let scope = &listing.state.scope;
         let data = listing.object(key)?.data;
-        let now = self.list(scope).await?;
+        let now = self.list(Unfenced(scope)).await?;
         if now.is_some_and(|now| now.object(key).is_ok_and(|object| object.data == data)) {
             return Err(ObjectError::damaged(
                 &data.path(scope, DATA),
@@ -299,13 +310,13 @@ impl ObjectGuard {
     /// if a file [cannot be written](ObjectError::Target).
     pub async fn get_folder(
         &self,
-        scope: &Scope,
+        reader: impl Reader,
         prefix: &str,
         folder: &std::path::Path,
         on_progress: impl Fn(u64) + Sync,
     ) -> Result<SavedFolder, ObjectError> {
         let prefix = folder_prefix(prefix);
-        let mut listing = self.list(scope).await?;
+        let mut listing = self.list(reader).await?;
         if let Some(listing) = &mut listing {
             listing
                 .objects
@@ -316,7 +327,7 @@ impl ObjectGuard {
                 save::run(self, &listing, &prefix, folder, &on_progress).await
             }
             listing => Err(ObjectError::NothingBelow {
-                scope: scope.clone(),
+                scope: reader.scope().clone(),
                 prefix,
                 revision: listing.map_or(0, |listing| listing.state.revision),
             }),

@@ -11,7 +11,7 @@
 //! let guard = ObjectGuard::open("s3://reports/epochd", [])?;
 //! let scope = "reports/note".parse()?;
 //! let key = "note.md".parse()?;
-//! guard.advance(&scope, certificate).await?; // before any read
+//! let listing = guard.list(certificate).await?; // a read raises the fence first
 //! let write = Write { scope: &scope, certificate, intent: None, expected_revision: None };
 //! guard.put(&write, &key, Content::from_bytes("done")).await?;
 //!
@@ -19,7 +19,7 @@
 //! let mut batch = Batch::new();
 //! batch.add_folder("pages", "build/pages", Symlinks::Refuse);
 //! guard.put_many(&write, batch).await?;
-//! guard.get_folder(&scope, "pages", "copy".as_ref(), |_bytes| {}).await?;
+//! guard.get_folder(certificate, "pages", "copy".as_ref(), |_bytes| {}).await?;
 //! guard.delete_folders(&write, &["pages"]).await?;
 //! # Ok(()) }
 //! ```
@@ -41,6 +41,7 @@ mod probe;
 mod progress;
 mod prune;
 mod race;
+mod reader;
 mod retention;
 mod save;
 mod source;
@@ -59,6 +60,7 @@ pub use self::download::Download;
 pub use self::error::ObjectError;
 pub use self::guard::{Deleted, ObjectGuard, Write};
 pub use self::pointer::{Key, Listing, StoredObject};
+pub use self::reader::{Reader, Unfenced};
 pub use self::save::SavedFolder;
 pub use self::sweep::{GRACE_DEFAULT, Swept};
 pub use self::tree::draft_name;

@@ -12,7 +12,8 @@ use std::time::Duration;
 use epoch_core::{Reason, Scope};
 use epoch_guard::document::Denied;
 use epoch_guard::object::{
-    Download, GRACE_DEFAULT, Key, ObjectError, ObjectGuard, StoredObject, Write, draft_name,
+    Download, GRACE_DEFAULT, Key, ObjectError, ObjectGuard, StoredObject, Unfenced, Write,
+    draft_name,
 };
 use serde_json::{Value, json};
 
@@ -23,7 +24,7 @@ use crate::escape;
 use crate::exit::{CliError, CliResult};
 use crate::output::{self, progress_bar, remark, revision_text, table};
 use crate::pruning::{self, IntentAgeArg, PruneArgs};
-use crate::writer::{BarrierArgs, FencedWriteArgs, VerifiedWriter, required_scope};
+use crate::writer::{BarrierArgs, FencedWriteArgs, VerifiedWriter, WriterArgs};
 
 const TRANSFER_TEMPLATE: &str = "{elapsed:>4}  {bytes} read";
 
@@ -31,8 +32,8 @@ const TRANSFER_TEMPLATE: &str = "{elapsed:>4}  {bytes} read";
 pub(crate) enum ObjectCommand {
     /// Store an object, or a folder's files in one write, unless a later holder has reached the store.
     Put(ObjectPutArgs),
-    /// Read an object or a folder, and check the digests. Reading needs no grant. Under `run`, the
-    /// command first raises the scope's fence.
+    /// Read an object or a folder, and check the digests. Reading needs no grant. Under `run`, or
+    /// with --certificate, the command first raises the scope's fence.
     Get {
         #[command(flatten)]
         read: ObjectReadArgs,
@@ -45,8 +46,8 @@ pub(crate) enum ObjectCommand {
         #[arg(short, long, requires = "file")]
         recursive: bool,
     },
-    /// List a scope's objects. Reading needs no grant. Under `run`, the command first raises the
-    /// scope's fence.
+    /// List a scope's objects. Reading needs no grant. Under `run`, or with --certificate, the command
+    /// first raises the scope's fence.
     List {
         #[command(flatten)]
         read: ObjectReadArgs,
@@ -55,7 +56,7 @@ pub(crate) enum ObjectCommand {
     },
     /// Delete objects, or folders, in one write. The fence stays.
     Delete(ObjectDeleteArgs),
-    /// Raise the scope's fence without a write. This is the barrier: run it before you read.
+    /// Raise the scope's fence without a write. This is the barrier, which a read with a grant raises too.
     Advance {
         #[command(flatten)]
         store: StoreUrl,
@@ -107,9 +108,8 @@ impl StoreUrl {
 pub(crate) struct ObjectReadArgs {
     #[command(flatten)]
     store: StoreUrl,
-    /// The scope. `run` sets the variable.
-    #[arg(long, env = "EPOCH_SCOPE", allow_hyphen_values = true)]
-    scope: Option<Scope>,
+    #[command(flatten)]
+    grant: WriterArgs,
 }
 
 impl ObjectCommand {
@@ -202,23 +202,23 @@ fn bars_all_writes(error: &ObjectError) -> bool {
 }
 
 impl ObjectReadArgs {
-    /// Opens the store, and raises the scope's fence if `run` holds the scope. Otherwise the previous
+    /// Opens the store, and raises the scope's fence if the caller has a grant. Otherwise the previous
     /// holder could still change what is read, and this holder's next write would erase that change.
     async fn open(self, cli: &Globals) -> CliResult<(ObjectGuard, Scope)> {
         let guard = self.store.open()?;
-        let scope = required_scope(self.scope)?;
-        let Some(writer) = VerifiedWriter::of_run(cli, &scope).await? else {
+        let scope = self.grant.scope()?;
+        let Some(writer) = self.grant.verify_if_any(cli).await? else {
             return Ok((guard, scope));
         };
         // Check first whether the fence is already at this grant. Then only the grant's first read
         // calls `advance`, which probes the store.
-        let listing = guard.list(&scope).await?;
+        let listing = guard.list(Unfenced(&scope)).await?;
         if listing.is_none_or(|listing| !listing.state.is_at(&writer.certificate)) {
             match guard.advance(&scope, &writer.certificate).await {
                 Ok(_) => {}
                 Err(error) if bars_all_writes(&error) => remark(format!(
                     "this read raises no barrier, so an earlier holder can still write; to read \
-                     without this note, unset EPOCH_CERT_FILE. This job cannot write here: {error}"
+                     without this note, give no certificate, and unset EPOCH_CERT_FILE. This job cannot write here: {error}"
                 )),
                 Err(error) => return Err(error.into()),
             }
@@ -228,7 +228,7 @@ impl ObjectReadArgs {
 
     async fn get(self, cli: &Globals, key: &Key, file: Option<PathBuf>) -> CliResult {
         let (guard, scope) = self.open(cli).await?;
-        let mut download = match guard.get(&scope, key).await {
+        let mut download = match guard.get(Unfenced(&scope), key).await {
             Err(ObjectError::NotFound { .. }) if is_folder(&guard, &scope, key).await => {
                 let message = format!("{:?} is a folder, and no object", key.as_str());
                 return Err(CliError::refused(Reason::NotFound, message)
@@ -264,7 +264,7 @@ impl ObjectReadArgs {
         }
         let (guard, scope) = self.open(cli).await?;
         let bar = progress_bar(TRANSFER_TEMPLATE);
-        let saving = guard.get_folder(&scope, prefix, folder, |bytes| bar.inc(bytes));
+        let saving = guard.get_folder(Unfenced(&scope), prefix, folder, |bytes| bar.inc(bytes));
         let saved = crate::termination::dropped_at_termination(saving).await?;
         bar.finish_and_clear();
         let saved = saved?;
@@ -279,7 +279,7 @@ impl ObjectReadArgs {
 
     async fn list(self, cli: &Globals, prefix: &str) -> CliResult {
         let (guard, scope) = self.open(cli).await?;
-        let listing = guard.list(&scope).await?;
+        let listing = guard.list(Unfenced(&scope)).await?;
         if listing.is_none() {
             remark(format!("{scope} has no fence and no objects at this URL"));
         }
@@ -328,7 +328,7 @@ fn described(key: &Key, object: &StoredObject) -> Value {
 /// counts as no.
 async fn is_folder(guard: &ObjectGuard, scope: &Scope, key: &Key) -> bool {
     let prefix = format!("{}/", key.as_str().trim_end_matches('/'));
-    let listing = guard.list(scope).await.ok().flatten();
+    let listing = guard.list(Unfenced(scope)).await.ok().flatten();
     let mut keys = listing.iter().flat_map(|listing| listing.objects.keys());
     keys.any(|key| key.as_str().starts_with(&prefix))
 }

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use epoch_core::{Certificate, Intent, IntentId, PayloadDigest, Reason};
 use epoch_guard::document::{self, Action, Denied, FenceDocument, Retention};
 use epoch_guard::object::object_store::memory::InMemory;
-use epoch_guard::object::{Content, ObjectGuard, Write};
+use epoch_guard::object::{Content, ObjectGuard, Unfenced, Write};
 
 use super::certificate::certificate;
 
@@ -75,7 +75,9 @@ async fn a_job_of_260_intents_runs_again_and_keeps_a_correction() -> Result<()> 
     }
     let reused = put(&second, "page-1", "1", "other").await;
     ensure!(reused.is_err(), "an older intent keeps its payload");
-    let mut page = guard.get(second.scope(), &"page-1".parse()?).await?;
+    let mut page = guard
+        .get(Unfenced(second.scope()), &"page-1".parse()?)
+        .await?;
     assert_eq!(page.next().await?.context("empty")?, "corrected");
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_core::{Certificate, Reason};
-use epoch_guard::object::{Batch, Content, ObjectError, ObjectGuard, Symlinks, Write};
+use epoch_guard::object::{Batch, Content, ObjectError, ObjectGuard, Symlinks, Unfenced, Write};
 use http::Method;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use tempfile::TempDir;
@@ -98,7 +98,7 @@ async fn ten_times_the_files_cost_at_most_ten_times_the_requests_and_pointer_byt
         let write = store.take_requests().await;
         let saving = store
             .guard
-            .get_folder(own.scope(), "site", copy.path(), drop);
+            .get_folder(Unfenced(own.scope()), "site", copy.path(), drop);
         assert_eq!(saving.await?.bytes, count as u64 * 1_000);
         let read = store.take_requests().await;
         assert_eq!(tree(copy.path())?, tree(source.path())?);
@@ -269,7 +269,10 @@ async fn a_file_that_changes_or_vanishes_leaves_the_scope_as_it_was() -> Result<
     guard
         .put_many(&plain(&own), batch(&files(2, "one")?))
         .await?;
-    let before = (guard.list(own.scope()).await?, stored_contents(&store)?);
+    let before = (
+        guard.list(Unfenced(own.scope())).await?,
+        stored_contents(&store)?,
+    );
     let vanish: fn(&Path) -> std::io::Result<()> = |path| fs::remove_file(path);
     let grow = |path: &Path| fs::write(path, [0; 1_001]);
     let touch = |path: &Path| fs::File::open(path)?.set_modified(std::time::UNIX_EPOCH);
@@ -289,7 +292,10 @@ async fn a_file_that_changes_or_vanishes_leaves_the_scope_as_it_was() -> Result<
         let failed = guard.put_many(&plain(&own), batch).await;
         assert_fails(failed, &format!("00039\": {cause}"));
         assert_eq!(
-            (guard.list(own.scope()).await?, stored_contents(&store)?),
+            (
+                guard.list(Unfenced(own.scope())).await?,
+                stored_contents(&store)?
+            ),
             before
         );
     }
@@ -303,7 +309,10 @@ async fn a_listing_reads_one_revision_until_a_sweep_removes_it() -> Result<()> {
     guard
         .put_many(&plain(&own), batch(&files(3, "one")?))
         .await?;
-    let old = guard.list(own.scope()).await?.context("no listing")?;
+    let old = guard
+        .list(Unfenced(own.scope()))
+        .await?
+        .context("no listing")?;
     guard
         .put_many(&plain(&own), batch(&files(2, "two")?))
         .await?;
@@ -333,7 +342,11 @@ async fn a_saved_folder_may_be_a_link_but_none_of_its_subfolders() -> Result<()>
     let (copy, link) = (outside.path().join("copy"), outside.path().join("link"));
     fs::create_dir_all(copy.join("a/one"))?;
     symlink(&copy, &link)?;
-    let get = async || guard.get_folder(own.scope(), "site", &link, drop).await;
+    let get = async || {
+        guard
+            .get_folder(Unfenced(own.scope()), "site", &link, drop)
+            .await
+    };
     for leads_to in ["one", "../..", "missing"] {
         symlink(leads_to, copy.join("a/two"))?;
         assert_fails(get().await, "\"a/two\" is a link");
@@ -341,7 +354,7 @@ async fn a_saved_folder_may_be_a_link_but_none_of_its_subfolders() -> Result<()>
         fs::remove_file(copy.join("a/two"))?;
     }
     let link_meanwhile = |_bytes| drop(symlink("one", copy.join("a/two")));
-    let saving = guard.get_folder(own.scope(), "site", &link, link_meanwhile);
+    let saving = guard.get_folder(Unfenced(own.scope()), "site", &link, link_meanwhile);
     assert_fails(saving.await, "\"a/two\" is a link");
     ensure!(!copy.join("a/one/file").exists());
     fs::remove_file(copy.join("a/two"))?;
@@ -361,7 +374,11 @@ async fn a_saved_folder_changes_only_if_every_object_fits_and_is_whole() -> Resu
     fs::write(copy.join("0/00000"), "old")?;
     fs::set_permissions(copy.join("0/00000"), fs::Permissions::from_mode(0o604))?;
     let before = tree(outside.path())?;
-    let get = async |prefix| guard.get_folder(own.scope(), prefix, &copy, drop).await;
+    let get = async |prefix| {
+        guard
+            .get_folder(Unfenced(own.scope()), prefix, &copy, drop)
+            .await
+    };
     let long = format!("long/new/{}", "n".repeat(300));
     for (keys, prefix, cause) in [
         (["up/a", "up/../escaped"], "up", "`..`"),

@@ -9,7 +9,7 @@ use anyhow::Result;
 use epoch_core::{Certificate, IntentId};
 use epoch_guard::document::{Denied, KeptFor, Prune, stored_name};
 use epoch_guard::object::object_store::memory::InMemory;
-use epoch_guard::object::{Content, ObjectError, ObjectGuard, Write};
+use epoch_guard::object::{Content, ObjectError, ObjectGuard, Unfenced, Write};
 use epoch_tests::shell::Shell;
 use rustix::process::Signal;
 use serde_json::json;
@@ -153,7 +153,11 @@ async fn a_prune_keeps_all_that_is_still_needed() -> Result<()> {
     assert_eq!(planned.forgotten, ["jobs/done".parse()?]);
     assert_eq!((planned.trimmed, planned.damaged.len()), (1, 1));
     assert_eq!(
-        guard.get(full.scope(), &key).await?.next().await?,
+        guard
+            .get(Unfenced(full.scope()), &key)
+            .await?
+            .next()
+            .await?,
         Some("kept".into())
     );
     assert!(!is_below_floor(&guard, "jobs/full", 5).await?);

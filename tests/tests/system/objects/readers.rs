@@ -1,6 +1,8 @@
-//! This file tests jobs under `run` that can read a store, and cannot write to it.
+//! This file tests that a read with a grant raises the fence, unless its job cannot write at all.
 
 use anyhow::Result;
+use epoch_core::{Certificate, Reason};
+use epoch_guard::object::{Content, ObjectError, ObjectGuard, Unfenced, Write};
 use epoch_tests::command_line::run;
 use epoch_tests::shell::Shell;
 use tokio::process::Command;
@@ -8,7 +10,57 @@ use tokio::process::Command;
 use super::certificate::certificate;
 use super::site::{KEY, ObjectSite};
 use super::stand_in::{Quirks, S3StandIn};
-use crate::writers::{SCOPE, Site as _, Writer, wrapped};
+use crate::writers::{SCOPE, Site as _, Writer, is_superseded, succeeds, wrapped};
+
+#[tokio::test]
+async fn each_read_of_the_library_raises_the_fence_unless_it_is_unfenced() -> Result<()> {
+    let (store, copy) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let guard = ObjectGuard::open(&format!("file://{}", store.path().display()), [])?;
+    let key = "site/page".parse()?;
+    let put = async |certificate: &Certificate| {
+        let write = Write {
+            scope: certificate.scope(),
+            certificate,
+            intent: None,
+            expected_revision: None,
+        };
+        guard.put(&write, &key, Content::from_bytes("text")).await
+    };
+    let read = async |kind, own: &Certificate| match kind {
+        1 => guard.list(own).await.map(drop),
+        2 => guard.get(own, &key).await.map(drop),
+        _ => (guard.get_folder(own, "site", copy.path(), drop).await).map(drop),
+    };
+    let reason = |error: ObjectError| error.reason();
+    for kind in 1..=3 {
+        let (old, new) = (certificate(kind, 0)?, certificate(kind + 1, 0)?);
+        put(&old).await?;
+        guard.get(Unfenced(new.scope()), &key).await?;
+        put(&old).await?;
+        read(kind, &new).await?;
+        let superseded = Some(Reason::EpochSuperseded);
+        assert_eq!(put(&old).await.err().and_then(reason), superseded);
+        assert_eq!(read(kind, &old).await.err().and_then(reason), superseded);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test system"]
+async fn a_read_with_the_flag_certificate_raises_the_fence() -> Result<()> {
+    let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
+    let a = Writer::next(&shell, "a").await?;
+    site.writes(&a, "content").await?;
+    let b = Writer::next(&shell, "b").await?;
+    let get = format!("get {KEY} --certificate {}", b.certificate);
+    let mut elsewhere = site.command(&b, &format!("{get} --scope other"))?;
+    run(&mut elsewhere)
+        .await?
+        .exits(1, &["CERTIFICATE_INVALID"])?;
+    succeeds(site.command(&b, &get)?.env_remove("EPOCH_CERT_FILE")).await?;
+    is_superseded(&run(&mut site.write(&a, "late").await?).await?)?;
+    shell.cluster.unharmed()
+}
 
 #[tokio::test]
 #[ignore = "needs tools (shell): run scripts/test system"]

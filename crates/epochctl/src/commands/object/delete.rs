@@ -1,6 +1,6 @@
 //! `object delete`: objects, or whole folders, in one write.
 
-use epoch_guard::object::{Key, ObjectGuard, Write};
+use epoch_guard::object::{Key, ObjectGuard, Unfenced, Write};
 
 use super::{StoreUrl, count_text, request};
 use crate::args::Globals;
@@ -54,7 +54,7 @@ impl ObjectDeleteArgs {
             .filter(|name| name.ends_with('/'))
             .collect();
         if !folders.is_empty()
-            && let Ok(Some(listing)) = guard.list(write.scope).await
+            && let Ok(Some(listing)) = guard.list(Unfenced(write.scope)).await
         {
             for folder in folders {
                 let mut keys = listing.objects.keys();
