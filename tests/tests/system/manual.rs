@@ -108,7 +108,7 @@ async fn cron_once_keeps_its_scope_over_a_signal_and_refuses_a_bad_time() -> Res
 once=crates/epochd/docs/examples/cron-once
 $once a 100 || echo "no command: $?"
 $once a 1798228920000 true || echo "milliseconds: $?"
-$once a 100 sh -c 'kill $PPID; epochctl get a'
+bash -c 'exec "$0" a 100 sh -c "kill $$; epochctl get a"' $once
 $once a 100 false
 export EPOCHCTL_SESSION=$(epochctl session open --holder h --ttl 1m -o json | jq -r .session_id)
 epochctl record put a 'BASH_VERSINFO[$(touch ran)0]' --epoch $(epochctl acquire a -o json | jq .epoch)
@@ -122,6 +122,28 @@ milliseconds: 2
 holder …
 a has already run for 100
 other text: 2
+```"#;
+    run_page(&ManualPage::parse("cron-once", PAGE), PageFolder::Checkout).await
+}
+
+#[tokio::test]
+#[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+async fn cron_once_stops_a_job_whose_lease_is_lost_and_records_only_a_success() -> Result<()> {
+    const PAGE: &str = r#"```sh
+once=crates/epochd/docs/examples/cron-once
+$once a 100 sh -c 'epochctl revoke a --epoch $EPOCH >/dev/null; sleep 60; touch went-on' || echo "lost: $?"
+test ! -e went-on
+$once a 100 sh -c 'exit 7' || echo "failed: $?"
+$once a 200 echo ran for 200
+$once a 100 false
+echo "record: $(epochctl record get a), held: $(epochctl get a -o json | jq .held)"
+```
+```text
+lost: 124
+failed: 7
+ran for 200
+a has already run for 100
+record: 200, held: false
 ```"#;
     run_page(&ManualPage::parse("cron-once", PAGE), PageFolder::Checkout).await
 }
