@@ -53,6 +53,9 @@ app.post('/reports/:id/.epoch/barrier', async (req, res) => {
 });
 
 app.get('/reports/:id', async (req, res) => {
+  // A worker's read raises the fence, so that the previous holder cannot change what it returns.
+  const token = req.get('Epoch-Certificate');
+  if (token) await fenced(token, `reports/${req.params.id}`);
   // With a weaker read concern, a replaced primary could answer with data from before the barrier.
   const report = await reports.findOne({ _id: req.params.id }, { readConcern: 'linearizable', maxTimeMS: 10_000 });
   if (report) res.type('text').send(report.body);

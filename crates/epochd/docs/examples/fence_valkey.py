@@ -69,7 +69,10 @@ def barrier(id: str, epoch_certificate: Annotated[str, Header()] = "") -> dict[s
 
 
 @app.get("/reports/{id}")
-def read(id: str) -> PlainTextResponse:
+def read(id: str, epoch_certificate: Annotated[str, Header()] = "") -> PlainTextResponse:
+    # A worker's read raises the fence, so that the previous holder cannot change what it returns.
+    if epoch_certificate:
+        barrier(id, epoch_certificate)
     if (body := db.hget(f"reports/{id}", "body")) is None:
         raise HTTPException(404)
     return PlainTextResponse(body)

@@ -7,7 +7,12 @@ use http::{Request, Response};
 use reqwest::redirect::Policy;
 use tower::{ServiceBuilder, ServiceExt as _};
 
-pub(crate) async fn send_mail(gateway: &str, grant: &Grant, text: &str) -> anyhow::Result<()> {
+pub(crate) async fn send_mail(
+    gateway: &str,
+    grant: &Grant,
+    job_id: &str,
+    text: &str,
+) -> anyhow::Result<()> {
     let client = reqwest::Client::builder().redirect(Policy::none());
     let client = client.build()?;
     let mut http = ServiceBuilder::new()
@@ -17,8 +22,8 @@ pub(crate) async fn send_mail(gateway: &str, grant: &Grant, text: &str) -> anyho
             async { sent?.await.map(Response::from) }
         });
     http.barrier(Duration::from_secs(30)).await?;
-    // The API sees this key, so no other job may use the same key.
-    let key = format!("report-{}", grant.scope());
+    // The key names one action: it is equal in this job's retries, and differs in any other job.
+    let key = format!("{job_id}-mail");
     let mail = Request::post(format!("{gateway}/mail")).header("Idempotency-Key", key);
     let status = http.oneshot(mail.body(text.to_owned())?).await?.status();
     anyhow::ensure!(status.is_success(), "the API answered {status}");

@@ -16,6 +16,19 @@ pub(crate) async fn deliver_bundles(
     }
 }
 
+/// Call this right after the acquire. Until then, the previous holder can change what you read.
+pub(crate) async fn raise_barrier(
+    pool: &sqlx::PgPool,
+    notebook: &str,
+    certificate: &str,
+) -> anyhow::Result<()> {
+    let scope = Scope::parse(&format!("notes/{notebook}"))?;
+    let mut connection = pool.acquire().await?;
+    let guard = PostgresGuard::default();
+    guard.advance(&mut *connection, &scope, certificate).await?;
+    Ok(())
+}
+
 pub(crate) async fn add_note(
     pool: &sqlx::PgPool,
     notebook: &str,

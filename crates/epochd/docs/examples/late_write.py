@@ -12,6 +12,18 @@ TABLE = "CREATE TABLE IF NOT EXISTS report (id TEXT PRIMARY KEY, fence TEXT NOT 
 verifier = epochd.Verifier()  # reads EPOCH_PIN and EPOCHCTL_ENDPOINTS
 
 
+def read(db: sqlite3.Connection, token: str, id: str) -> str:
+    """Raises the fence, so that the previous holder cannot change what this returns."""
+    certificate = verifier.verify(token, f"reports/{id}")  # raises epochd.Refused
+    with db:
+        db.execute("BEGIN IMMEDIATE")  # locks the fence before it is read
+        row = db.execute("SELECT fence, body FROM report WHERE id = ?", [id]).fetchone()
+        fence = epochd.admit(certificate, row[0] if row else None, barrier=True)
+        body: str = row[1] if row else ""
+        db.execute("REPLACE INTO report VALUES (?, ?, ?)", [id, fence, body])
+    return body
+
+
 def write(db: sqlite3.Connection, token: str, id: str, body: str) -> None:
     certificate = verifier.verify(token, f"reports/{id}")  # raises epochd.Refused
     with db:
@@ -24,16 +36,16 @@ def write(db: sqlite3.Connection, token: str, id: str, body: str) -> None:
 def main() -> None:
     db = sqlite3.connect("reports.db")
     db.execute(TABLE)
-    tokens = {}
-    for worker in ("worker-a", "worker-b"):
-        with epochd.connect(holder=worker) as client, client.grant("reports/weekly") as g:
-            print(f"{worker} writes at epoch {g.epoch}")
-            tokens[worker] = g.certificate
-            write(db, g.certificate, "weekly", f"by {worker}")
-    try:
-        write(db, tokens["worker-a"], "weekly", "late")
-    except epochd.Refused as refused:
-        print("worker-a's late write is refused:", refused.http.status, refused.reason)
+    with epochd.connect(holder="worker-a") as client, client.grant("reports/weekly") as a:
+        late_token = a.certificate
+        write(db, a.certificate, "weekly", "by worker-a")
+    with epochd.connect(holder="worker-b") as client, client.grant("reports/weekly") as b:
+        body = read(db, b.certificate, "weekly")
+        try:
+            write(db, late_token, "weekly", "late")
+        except epochd.Refused as refused:
+            print("worker-a's late write is refused:", refused.http.status, refused.reason)
+        write(db, b.certificate, "weekly", f"{body} and worker-b")
     print("the report is", db.execute("SELECT body FROM report").fetchone()[0])
 
 

@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use epoch_client::{Client, Scope, TrustFollower, TrustSettings};
 use epoch_guard::sqlite::{SqliteGuard, SqliteSettings, Write};
-use rusqlite::Connection;
+use rusqlite::{Connection, OptionalExtension as _};
 
 pub(crate) async fn follow(client: Client, pin: &str) -> anyhow::Result<TrustFollower> {
     let settings = TrustSettings::default();
@@ -31,6 +31,19 @@ pub(crate) fn set_up(db: &mut Connection, trust: &TrustFollower) -> anyhow::Resu
     SqliteGuard::protect(db, "report")?;
     let verifier = trust.verifier().clone();
     Ok(SqliteGuard::new(verifier, SqliteSettings::default()))
+}
+
+/// A worker's read raises the fence, so that the previous holder cannot change what it returns.
+pub(crate) fn load(
+    guard: &SqliteGuard,
+    db: &mut Connection,
+    token: &str,
+    id: &str,
+) -> anyhow::Result<Option<String>> {
+    let scope = Scope::parse(&format!("reports/{id}"))?;
+    guard.advance(db, &scope, token, now_ms()?)?;
+    let sql = "SELECT body FROM report WHERE id = ?1";
+    Ok(db.query_row(sql, [id], |row| row.get(0)).optional()?)
 }
 
 pub(crate) fn save(

@@ -128,15 +128,16 @@ fn a_write_and_the_manuals_example_can_be_spawned() -> Result<()> {
         });
         batch.await?;
         let pool = sqlx::PgPool::connect(&url).await?;
-        for replayed in [false, true] {
-            let added = example::add_note(&pool, "7", &new, "note-1", "new").await?;
-            assert_eq!((added.revision, added.replayed), (2, replayed));
-        }
+        example::raise_barrier(&pool, "7", &new).await?;
         let late = example::add_note(&pool, "7", &old, "note-2", "late").await;
         let late = late.err().map(|error| error.to_string());
         ensure!(
             late.is_some_and(|error| error.starts_with("refused (EPOCH_SUPERSEDED): epoch 41"))
         );
+        for replayed in [false, true] {
+            let added = example::add_note(&pool, "7", &new, "note-1", "new").await?;
+            assert_eq!((added.revision, added.replayed), (2, replayed));
+        }
         anyhow::Ok(())
     };
     let runtime = runtime()?;

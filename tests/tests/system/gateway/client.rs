@@ -109,17 +109,18 @@ async fn the_manuals_worker_mails_once_and_stops_when_it_is_replaced() -> Result
     let (api, mails) = mail_api();
     let mut fixture = Fixture::start(&[], api).await?;
     let (url, old) = (fixture.gateway.url(""), fixture.grant().await?);
-    example::send_mail(&url, &old, "hello").await?;
+    example::send_mail(&url, &old, "job-1", "hello").await?;
     let new = fixture.successor().await?;
-    example::send_mail(&url, &new, "hello").await?;
-    let other = example::send_mail(&url, &new, "another text").await;
+    example::send_mail(&url, &new, "job-1", "hello").await?;
+    let other = example::send_mail(&url, &new, "job-1", "another text").await;
     let other: Error = other.err().context("it was sent")?.downcast()?;
     assert_eq!(other.reason(), Some(Reason::IntentReused));
+    example::send_mail(&url, &new, "job-2", "hello").await?;
 
     let late = http(&fixture.layer(&old)?)?.oneshot(fixture.mail("late")?);
     assert_eq!(reason(late.await), Some(Reason::EpochSuperseded));
     ensure!(old.is_lost() && !new.is_lost());
-    assert_eq!(*mails.sent.lock().await, ["hello"]);
+    assert_eq!(*mails.sent.lock().await, ["hello", "hello"]);
     fixture.cluster.unharmed()
 }
 

@@ -17,30 +17,45 @@ use rusqlite::Connection;
 
 #[tokio::test]
 #[ignore = "too slow for core: run scripts/test system"]
-async fn the_worker_gives_its_scope_back_and_the_resource_refuses_a_late_write() -> Result<()> {
+async fn the_worker_loses_no_update_and_the_resource_refuses_a_late_write() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
-    worker::work(vec![cluster.endpoints().parse()?]).await?;
-
     let client = cluster.library_client()?;
     let (holder, scope) = ("next".parse()?, "reports/note".parse()?);
     let session = client.open_session(&holder, Duration::from_secs(60));
     let session = session.await?;
     let old = session.acquire(&scope).await?;
     let new = session.request(&scope).reissue().send().await?;
-    let trust = resource::follow(client, &cluster.pin()?.to_string()).await?;
+    let trust = resource::follow(client.clone(), &cluster.pin()?.to_string()).await?;
     let epoch = resource::epoch_of(&trust, "note", &old.certificate()).await?;
     assert_eq!(epoch, old.epoch().get());
     let other = resource::epoch_of(&trust, "other", &old.certificate()).await;
     ensure!(other.is_err());
 
-    let mut db = Connection::open_in_memory()?;
+    let file = cluster.path().join("reports.db");
+    let (mut db, mut workers_db) = (Connection::open(&file)?, Connection::open(&file)?);
     let guard = resource::set_up(&mut db, &trust)?;
-    resource::save(&guard, &mut db, &new.certificate(), "note", "new")?;
-    let late = resource::save(&guard, &mut db, &old.certificate(), "note", "late");
-    let refusal = late.err().context("the late write was admitted")?;
-    ensure!(refusal.to_string().contains("EPOCH_SUPERSEDED"), refusal);
+    let write_is_refused = |db: &mut Connection, token: &str| {
+        let late = resource::save(&guard, db, token, "note", "late");
+        late.is_err_and(|error| error.to_string().contains("EPOCH_SUPERSEDED"))
+    };
+    let (old, new) = (old.certificate(), new.certificate());
+    assert_eq!(resource::load(&guard, &mut db, &new, "note")?, None);
+    ensure!(write_is_refused(&mut db, &old));
+    resource::save(&guard, &mut db, &new, "note", "draft")?;
+    session.close().await?;
+
+    // The previous holder writes between the worker's read and its write.
+    let revise = async |body| {
+        assert!(write_is_refused(&mut db, &new));
+        body + ", revised"
+    };
+    worker::work(&client, &guard, &mut workers_db, revise).await?;
     let body: String = db.query_row("SELECT body FROM report", (), |row| row.get(0))?;
-    assert_eq!(body, "new");
+    assert_eq!(body, "draft, revised");
+    assert_eq!(
+        cluster.client(1)?.scope("reports/note").await?["held"],
+        false
+    );
     cluster.unharmed()
 }
 

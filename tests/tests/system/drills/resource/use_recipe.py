@@ -69,6 +69,15 @@ def a_workers_library_raises_the_barrier_and_writes() -> None:
             assert http.get(url(id)).raise_for_status().text == body
 
 
+def a_read_with_a_certificate_raises_the_fence() -> None:
+    id = run + "reader"
+    old, new = take(id), take(id)
+    write(id, old, "draft").raise_for_status()
+    assert http.get(url(id), headers={"Epoch-Certificate": new}).text == "draft"
+    for late in [write(id, old, "late"), http.get(url(id), headers={"Epoch-Certificate": old})]:
+        assert late.headers["Epoch-Reason"] == "EPOCH_SUPERSEDED"
+
+
 def racing_writers_get_no_error_but_a_refusal() -> None:
     with ThreadPoolExecutor(12) as pool:
         for id in (f"{run}race{number}" for number in range(20)):
@@ -83,4 +92,5 @@ similar_scopes_keep_their_own_fences_and_values()
 a_body_is_stored_whatever_its_type()
 bad_requests_are_refused_and_write_nothing()
 a_workers_library_raises_the_barrier_and_writes()
+a_read_with_a_certificate_raises_the_fence()
 racing_writers_get_no_error_but_a_refusal()
