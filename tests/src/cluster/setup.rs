@@ -69,8 +69,8 @@ impl Cluster {
         Self::of(self.local.restored(backup, skew_ms)?)
     }
 
-    /// Unpacks an archive of three nodes from `tests/samples`, and starts none. The nodes keep
-    /// their stored addresses.
+    /// Unpacks an archive of three nodes from `tests/samples`, and starts none. The nodes' folders
+    /// may be in its folder `cluster`. The nodes keep their stored addresses.
     pub fn stored(name: &str) -> Result<Self> {
         let mut local = LocalCluster::empty(&binary("epochd")?, 0)?;
         let archive = format!("{}/samples/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
@@ -78,6 +78,10 @@ impl Cluster {
         tar.args(["-xzf", &archive, "--strip-components=1", "-C"]);
         stdout_of(tar.arg(local.path()))?;
         for id in 1..=u64::from(NODES_DEFAULT) {
+            let nested = local.path().join(format!("cluster/node{id}"));
+            if nested.exists() {
+                fs::rename(nested, local.folder(id))?;
+            }
             let bootstrap = fs::read(local.folder(id).join("seed.json"))?;
             let addresses = &serde_json::from_slice::<Value>(&bootstrap)?["nodes"][id.to_string()];
             let address = |listener| text(addresses, listener).map(str::to_owned);

@@ -36,6 +36,7 @@ mod bundles;
 mod checks;
 mod client;
 mod credentials;
+mod dump;
 mod failures;
 mod fencing;
 mod framing;

@@ -6,6 +6,7 @@ mod bulk;
 mod bystanders;
 mod command_line;
 mod database;
+pub(crate) mod dumps;
 mod durability;
 mod first_use;
 mod migrations;

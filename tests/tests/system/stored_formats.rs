@@ -9,7 +9,9 @@
 //!
 //! `format-4.tar.gz` is a cluster of its own, from `epochctl cluster form`, with the answers to its
 //! acquires. Its nodes have the default addresses, so the test moves them. Their certificates for the
-//! client listeners are left out.
+//! client listeners are left out. `fifth.rs` opens `format-5.tar.gz`.
+
+mod fifth;
 
 use std::cell::Cell;
 use std::fs;
@@ -18,6 +20,7 @@ use anyhow::{Context as _, Result, ensure};
 use epoch_core::Scope;
 use epoch_guard::sqlite::SqliteGuard;
 use epoch_tests::cluster::{Cluster, array, number, text};
+use epoch_tests::command_line::run_offline;
 use epoch_tests::eventually;
 use epoch_tests::json_client::JsonClient;
 use epoch_tests::ports::Ports;
@@ -45,11 +48,7 @@ async fn the_folders_and_the_backup_of_format_4_open_whole_and_are_raised() -> R
     let (mut cluster, ports) = (Cluster::stored("format-4")?, Ports::claim()?);
     let folder = cluster.path().to_path_buf();
     let read = |file| fs::read_to_string(folder.join(file));
-    let stored = read("grants.jsonl")?;
-    let stored: Vec<Value> = stored
-        .lines()
-        .map(serde_json::from_str)
-        .collect::<Result<_, _>>()?;
+    let stored = stored_grants(&cluster)?;
     let (revoked, held) = stored.split_last().context("no grants")?;
     let mut restored = cluster.restored(&folder.join("last.backup"), 0)?;
     for id in cluster.ids() {
@@ -102,6 +101,13 @@ async fn the_folders_and_the_backup_of_format_4_open_whole_and_are_raised() -> R
     }
     restored.unharmed()?;
     cluster.stop_and_compare().await
+}
+
+/// Returns the answers to a sample's acquires. The last grant was revoked.
+fn stored_grants(cluster: &Cluster) -> Result<Vec<Value>> {
+    let lines = fs::read_to_string(cluster.path().join("grants.jsonl"))?;
+    let grants = lines.lines().map(serde_json::from_str);
+    Ok(grants.collect::<Result<_, _>>()?)
 }
 
 async fn open_sample(format: u8) -> Result<()> {
@@ -170,12 +176,18 @@ async fn open_sample(format: u8) -> Result<()> {
     let next = client.acquire(scope.as_str(), &session, 1).await?.ok()?;
     let byline = Byline("operator/c", number(&next, "epoch")?);
     ensure!(byline.1 > epoch);
-    // The file's fences are from another cluster, of an earlier incarnation.
     let (_trust, guard) = pinned_guard(restored.library_client()?, restored.pin()?).await?;
     let mut reports = Reports::open(&folder.join("reports.sqlite"))?;
     let fence = |of: &Reports| SqliteGuard::fence(&of.connection, &scope)?.context("no fence");
     let stored = fence(&reports)?;
-    reports.write(&guard, &scope, text(&next, "certificate")?, byline)?;
+    // The file's fences are of an earlier incarnation, so its owner must name the cluster.
+    let certificate = text(&next, "certificate")?;
+    let refused = reports.write(&guard, &scope, certificate, byline).err();
+    ensure!(refused.is_some_and(|error| error.to_string().contains("WRONG_CLUSTER")));
+    let (file, pin) = (folder.join("reports.sqlite"), restored.pin()?);
+    let install = format!("guard install --database {} --pin {pin}", file.display());
+    run_offline(install).await?.exits(0, &[])?;
+    reports.write(&guard, &scope, certificate, byline)?;
     ensure!(fence(&reports)?.incarnation > stored.incarnation);
     restored.unharmed()?;
     cluster.unharmed()
