@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# A program that compiles against the public crates of the last release must compile against these.
+# A program that compiles against the public crates of the last release must compile against these,
+# unless their version announces a break.
 set -euo pipefail
 source "$(dirname "$0")/../../scripts/lib/common.sh"
 
@@ -14,6 +15,4 @@ cd "$checkout"
 # Without a shared build folder, the dependencies would be built anew for each crate and each version.
 export CARGO_BUILD_BUILD_DIR=$target/semver-checks/build
 export CARGO_PROFILE_DEV_DEBUG=false
-# "minor" allows additions and deprecations, and no break, whatever the version numbers say.
-cargo semver-checks --baseline-root "$target/$LAST_RELEASE_COMMIT" --release-type minor --all-features \
-    "${PUBLIC_CRATES[@]/#/--package=}"
+cargo semver-checks --baseline-root "$target/$LAST_RELEASE_COMMIT" --all-features "${PUBLIC_CRATES[@]/#/--package=}"

@@ -270,38 +270,20 @@ mod optimised {
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs release builds: run scripts/test slow"]
-    async fn beside_the_last_release_an_update_is_refused_until_all_are_upgraded() -> Result<()> {
+    async fn a_member_moves_beside_nodes_of_the_last_release() -> Result<()> {
         let mut cluster = Cluster::of(LocalCluster::init(&last_release()?, 3, &[])?)?
             .started()
             .await?;
         let new = cluster.free_addresses()?;
         cluster.epochd = binary("epochd")?;
-        cluster.terminate(1).await?;
-        settle(&mut cluster).await?;
-        for (node, why) in [(2, "the leader runs an older"), (1, "node 2 runs an older")] {
-            let leader = cluster.leader_client().await?;
-            leader.transfer_leader(&json!({ "node": node })).await?;
-            cluster.agreed().await?;
-            settle(&mut cluster).await?;
-            update_is_refused(&cluster, 3, &new, why).await?;
-        }
-        for id in [2, 3] {
-            cluster.terminate(id).await?;
-            settle(&mut cluster).await?;
-        }
         update(&cluster, 3, &new).await?;
         cluster.agreed().await?;
         cluster.terminate(3).await?;
-        cluster.expect_at(3, new.clone())?;
+        cluster.expect_at(3, new)?;
         settle(&mut cluster).await?;
 
-        // The last release reads its own addresses only from seed.json and its settings, so give it
-        // the new addresses as settings.
         cluster.kill_all()?;
         cluster.epochd = last_release()?;
-        for (listener, address) in ["CLIENT", "PEER", "ADMIN"].into_iter().zip(new) {
-            cluster.set_environment(3, &format!("EPOCHD_{listener}_LISTEN"), address)?;
-        }
         settle(&mut cluster).await?;
         cluster.stop_and_compare().await
     }

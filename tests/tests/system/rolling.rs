@@ -6,17 +6,23 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use epoch_launcher::LocalCluster;
 use epoch_tests::binaries::{binary, last_release};
-use epoch_tests::cluster::Cluster;
+use epoch_tests::cluster::{Cluster, number};
+use epoch_tests::grants::JsonGrant;
 use epoch_tests::load::Load;
 use epoch_tests::{eventually, scale};
-use serde_json::json;
+use serde_json::{Value, json};
 
 const BYSTANDERS: usize = 100;
 /// More sessions than fit into one message between the nodes of this version.
 const IDLE_SESSIONS: u64 = 20_000;
 
 /// Restarts each node with `program`. After each restart, every node leads once.
-async fn roll(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Result<()> {
+async fn roll(
+    cluster: &mut Cluster,
+    load: &mut Load,
+    program: &Path,
+    run: &JsonGrant,
+) -> Result<()> {
     program.clone_into(&mut cluster.epochd);
     for id in cluster.ids() {
         ensure!(cluster.terminate(id).await?.success());
@@ -28,12 +34,12 @@ async fn roll(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Result<
                 .transfer_leader(&json!({"node": next}))
                 .await?;
             load.wait_for_grants(200).await?;
-            check_new_options(cluster).await?;
+            check_resume_is_refused(cluster, run).await?;
         }
         for node in cluster.clients() {
             let status = node.cluster().await?;
             ensure!(
-                status["rollback"].is_null() && status["format"] == 3,
+                status["rollback"].is_null() && status["format"] == 5,
                 "{status}"
             );
         }
@@ -41,27 +47,20 @@ async fn roll(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Result<
     Ok(())
 }
 
-/// Checks the request fields that the last release does not know. Its leader would drop them, so no
-/// node may forward them.
-async fn check_new_options(cluster: &Cluster) -> Result<()> {
-    let client = cluster.leader_client().await?;
-    let session = client.open("options", "10m").await?;
-    let put = json!({"session_id": session, "epoch": 1, "value": "", "ttl": "1h"});
-    let limits = json!({"principal": "options", "limits": {"record_bytes": 1}});
-    let open = json!({"holder": "options", "ttl": "10m", "task": "job", "attempt": 1});
+fn resume(run: &JsonGrant) -> Value {
+    json!({"scope": run.scope, "session_id": run.session, "epoch": run.epoch, "request_id": 1, "step": 1})
+}
+
+/// A resume that answered with the run's old epoch would let a stuck step overwrite a later one. So
+/// every node must refuse it below format 6, whichever version the node and its leader run.
+async fn check_resume_is_refused(cluster: &Cluster, run: &JsonGrant) -> Result<()> {
     for node in cluster.clients() {
-        for answer in [
-            node.raw("PUT", "/v1/record?scope=options", put.to_string())
-                .await?,
-            node.post("/v1/limits", &limits).await?,
-            node.post("/v1/sessions", &open).await?,
-        ] {
-            let text = answer.text;
-            ensure!(
-                text.contains("needs format 4") || text.contains("unknown field"),
-                text
-            );
-        }
+        let answer = node.post("/v1/resume", &resume(run)).await?;
+        let is_unknown_call = answer.status == 404;
+        let causes = ["needs format 6", "the leader runs an older version"];
+        let names_cause = causes.iter().any(|cause| answer.text.contains(cause));
+        ensure!(is_unknown_call || names_cause, "{answer:?}");
+        assert_eq!(node.scope(&run.scope).await?["epoch"], run.epoch);
     }
     Ok(())
 }
@@ -94,16 +93,19 @@ mod optimised {
                     .await?,
             );
         }
+        let run = JsonGrant::acquire(cluster.client(1)?, "run").await?;
         let mut load = Load::start(&cluster, 8, 200).await?;
         for program in [&new, &old, &new] {
-            roll(&mut cluster, &mut load, program).await?;
+            roll(&mut cluster, &mut load, program, &run).await?;
         }
         eventually!(
             cluster
                 .epochctl_ok(&["version", "raise"])
                 .await?
-                .contains("format 4")
+                .contains("format 6")
         );
+        let resumed = cluster.client(1)?.post("/v1/resume", &resume(&run)).await?;
+        ensure!(number(&resumed.ok()?["grant"], "epoch")? > run.epoch);
         load.wait_for_grants(200).await?;
         crate::history::agrees(&cluster, &load.finish(&cluster).await?).await?;
         for grant in bystanders {
@@ -141,15 +143,6 @@ mod optimised {
                     .code
                     == Some(0)
             );
-            if *serves == new {
-                let other = LocalCluster::init(&old, 1, &[])?;
-                for file in ["peer-ca.pem", "peer-ca-key.pem"] {
-                    std::fs::copy(other.path().join(file), cluster.path().join(file))?;
-                }
-                cluster.epochd.clone_from(&new);
-                let refused = format!("{:#}", cluster.join().await.unwrap_err());
-                ensure!(refused.contains("does not trust this CA"), "{refused}");
-            }
             cluster.unharmed()?;
         }
         Ok(())

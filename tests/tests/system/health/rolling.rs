@@ -1,12 +1,11 @@
 //! These tests do a rolling restart under load and over slow links, and wait only for `/readyz`
 //! between nodes. Each test prints the longest gap between two grants.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use epoch_client::Client;
-use epoch_tests::binaries::{binary, last_release};
+use epoch_tests::binaries::binary;
 use epoch_tests::cluster::Cluster;
 use epoch_tests::proxy::{Pass, Proxies};
 use epoch_tests::{clock, scale, wait};
@@ -62,9 +61,9 @@ async fn wait_for_more(grants: &mut watch::Receiver<Grants>) -> Result<()> {
     Ok(())
 }
 
-/// Restarts all nodes with `program`: first a node that has missed 20 MB, then the leader. Returns
-/// whether each node had caught up on its missed entries when it became ready.
-async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<bool> {
+/// Restarts all nodes with this version: first a node that has missed 20 MB, then the leader. Each
+/// node must have caught up on its missed entries when it becomes ready.
+async fn roll(mut cluster: Cluster, by: CatchUpBy) -> Result<()> {
     let proxies = Proxies::install_between(&mut cluster)?;
     cluster.start_all().await?;
     cluster.agreed().await?;
@@ -86,8 +85,7 @@ async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<boo
     }
     wait_for_more(&mut grants).await?;
 
-    program.clone_into(&mut cluster.epochd);
-    let mut were_caught_up = true;
+    cluster.epochd = binary("epochd")?;
     for id in [behind, leader, other] {
         if id != behind {
             missed = cluster.applied(id).await?;
@@ -97,13 +95,11 @@ async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<boo
         cluster.start_node(id)?;
         cluster.ready(id).await?;
         println!("node {id} is ready after {:.1?}", clock::since(started));
-        were_caught_up &= cluster.applied(id).await? >= missed;
-        // Stop the leader and leave it stopped. If it restarted, it could be back before the
-        // resulting stall becomes visible.
-        if !were_caught_up {
-            cluster.terminate(leader).await?;
-            break;
-        }
+        let applied = cluster.applied(id).await?;
+        ensure!(
+            applied >= missed,
+            "node {id} is ready at {applied} of {missed}"
+        );
     }
     wait_for_more(&mut grants).await?;
     println!(
@@ -114,27 +110,17 @@ async fn roll(mut cluster: Cluster, program: &Path, by: CatchUpBy) -> Result<boo
     wait::all(workers).await?;
     let has_installed = cluster.log_count(behind, "snapshot installed")? > 0;
     assert_eq!(has_installed, by == CatchUpBy::Snapshot);
-    cluster.unharmed()?;
-    Ok(were_caught_up)
+    cluster.unharmed()
 }
 
 mod optimised {
     use super::*;
 
-    /// A control test, which shows that the other tests would notice a node that is ready too
-    /// early.
-    #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
-    async fn the_last_release_is_ready_too_early() -> Result<()> {
-        ensure!(!roll(of_the_release(3)?, &last_release()?, CatchUpBy::Log).await?);
-        Ok(())
-    }
-
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs release builds: run scripts/test slow"]
     async fn a_restart_waits_for_the_log_or_the_snapshot() -> Result<()> {
         for by in [CatchUpBy::Log, CatchUpBy::Snapshot] {
-            ensure!(roll(Cluster::init()?, &binary("epochd")?, by).await?);
+            roll(Cluster::init()?, by).await?;
         }
         Ok(())
     }
@@ -143,7 +129,7 @@ mod optimised {
     #[ignore = "needs release builds: run scripts/test slow"]
     async fn an_upgrade_waits_for_the_log_or_the_snapshot() -> Result<()> {
         for by in [CatchUpBy::Log, CatchUpBy::Snapshot] {
-            ensure!(roll(of_the_release(3)?, &binary("epochd")?, by).await?);
+            roll(of_the_release(3)?, by).await?;
         }
         Ok(())
     }

@@ -25,22 +25,18 @@ for n in 1 2 3; do
     let_load_work
     work report holder.jwt
 done
-make_key
-refused 'format 5' change_key
-epochctl version raise --to 5
+epochctl version raise --to 6
 let_load_work
 
 echo '== the key changes, while the guards and the worker are old'
+make_key
+released give_both_pins
 change_key
+let_load_work
+released drop_old_pin
 let_load_work
 stop_load
 load_was_never_refused
-PIN=${PINS#*,} ALL_PINS=$PINS
-released epochctl guard install --database "$DATABASE" --pin "$PIN" --replace-pin
-released epochctl guard git "$REPOSITORY" --pin "$PIN" --replace-pin
-stop_gateway
-rm ledger.db.*.trust
-released start_gateway "$PIN"
 released work report holder.jwt
 released late_write_is_refused EPOCH_SUPERSEDED
 thief_cannot_write

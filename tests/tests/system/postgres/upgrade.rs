@@ -21,7 +21,7 @@ use crate::python::Python;
 use crate::typescript::PACKAGE;
 
 /// The guard's version in `LAST_RELEASE_COMMIT` of `scripts/lib/common.sh`.
-const RELEASED_VERSION: i32 = 18;
+const RELEASED_VERSION: i32 = 21;
 const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
 const INSTALLED_VERSION: &str = "SELECT max(version) FROM epoch_guard.migration";
 
