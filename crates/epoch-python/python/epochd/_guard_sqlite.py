@@ -145,6 +145,8 @@ class SqliteGuard(Guard):
         self._scope, self._operation = write.scope, "write"
         certificate = await self._verify()
         await self._lock_unless_nested()
+        if (refusal := await self._cluster_refusal(certificate)) is not None:
+            raise from_json(refusal)
         if write.needs_barrier and not self.lease.waives_barriers:
             await self._require_barrier()
         if not self._owns_transaction:
@@ -239,6 +241,8 @@ class SqliteGuard(Guard):
         return raises
 
     async def _decide_advance(self, certificate: _native.Certificate) -> tuple[bool, str | None]:
+        if (refusal := await self._cluster_refusal(certificate)) is not None:
+            return False, refusal
         scope = self._scope
         row = await self.driver.row(SQL["READ_FENCE"], {"scope": scope})
         with translated():
@@ -246,6 +250,16 @@ class SqliteGuard(Guard):
         if row is None and raises and await self._is_forgotten(certificate):
             return False, certificate.forgotten()
         return raises, refusal
+
+    async def _cluster_refusal(self, certificate: _native.Certificate) -> str | None:
+        """Refuses another cluster. A file without a name takes the one that its fences prove."""
+        await self.driver.run(SQL["CLUSTER"])
+        cluster = certificate.cluster()
+        if (named := await self.driver.row(SQL["READ_CLUSTER"])) is not None:
+            return None if named[0] == cluster else certificate.wrong_cluster(named[0])
+        evidence = {"cluster": cluster, "incarnation": certificate.fence()[0]}
+        is_adopted = await self.driver.run(SQL["ADOPT_CLUSTER"], evidence)
+        return None if is_adopted else certificate.wrong_cluster(None)
 
     async def _is_forgotten(self, certificate: _native.Certificate) -> bool:
         incarnation, epoch = certificate.fence()[:2]
