@@ -39,8 +39,8 @@ pub(crate) struct Check {
     pub(crate) absent_after_ms: Option<u64>,
     /// The call's [`Addressee::login`]. Checks of format 3 lack this field and `intent`.
     pub(crate) login: Option<[u8; 32]>,
-    /// The intent id that the route built. If the call has another id, it is a second or later
-    /// occurrence of an intent that was guessed from the request's content.
+    /// The intent id that the route built. A gateway of version 0.2.0 stored a call under another
+    /// id if an equal call came before.
     pub(crate) intent: Option<String>,
     /// The caller's idempotency key, if the gateway sent the upstream a different key instead.
     pub(crate) replaced_key: Option<String>,
@@ -110,7 +110,7 @@ impl CheckRule {
             Some(text) if text.trim().is_empty() => return Err(CheckRuleError::EmptyContains),
             _ => {}
         }
-        let variables = [variables, &["digest", "intent"]].concat();
+        let variables = [variables, &["intent"]].concat();
         let template = |text: &str| Template::parse_using(text, &variables);
         Ok(Self {
             upstream: upstream.to_owned(),

@@ -1,11 +1,14 @@
 //! What an upstream's answer says about a call's effect.
 //!
-//! **Invariant:** by default, only a success counts as "done". An error counts as "not done" only
-//! if servers return it before they act, or if it is a 4xx that asks for a retry. A wrong "done"
-//! loses an action, and a wrong "not done" repeats one. So an unknown error counts as "failed",
-//! which claims neither.
+//! **Invariant:** by default, only a success or a redirect to a result counts as "done". An error
+//! counts as "not done" only if servers return it before they act, or if it is a 4xx that asks for
+//! a retry. A wrong "done" loses an action, and a wrong "not done" repeats one. So an unknown error
+//! counts as "failed", which claims neither.
 //!
-//! A rule overrides the defaults by its lists `done`, `failed`, `not_done` and `in_doubt`.
+//! A 302 or 303 can lead to a result or to a login. Its retry gets the same redirect, so the caller
+//! learns nothing false. As a failure, it would let a retry with other content act a second time.
+//!
+//! What a rule lists under `done`, `failed`, `not_done` or `in_doubt` always wins.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use crate::settings::RuleSettings;
 
 /// The code of a tool's result that reports a failure.
 pub(crate) const IS_ERROR: &str = "isError";
-/// In a rule's list, this word stands for all the codes that are [`Effect::Failed`] by default.
+/// In a rule's list, this word stands for all the codes of which [`known_effect`] knows nothing.
 const FAILED: &str = "failed";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -25,7 +28,7 @@ pub(crate) enum Effect {
     /// replay.
     Done,
     /// The call ended without success, but the upstream may have acted. The answer is replayed only
-    /// to an equal call whose intent id was named explicitly, not guessed.
+    /// to an equal call with the same intent id.
     Failed,
     /// The upstream has not acted. A retry is forwarded.
     NotDone,
@@ -86,16 +89,17 @@ impl EffectTable {
     }
 
     /// Returns the effect of an HTTP answer to a call's first try. An error that asks for a retry
-    /// is never stored, because it would then be replayed to each retry for days.
+    /// is not stored unless the rule lists it, because each retry would get it again for days.
     pub(crate) fn of_answer(&self, head: &Parts) -> Effect {
         let effect = self.of(head.status.as_str());
         #[cfg(feature = "planted-bugs")]
         if epoch_lab::planted::Bug::RetryStoredAsDone.is_planted() {
             return effect;
         }
-        match (effect, head.status.as_u16()) {
-            (Effect::Done | Effect::Failed, 400..500) if asks_for_retry(head) => Effect::NotDone,
-            (Effect::Done | Effect::Failed, 500..) if asks_for_retry(head) => Effect::InDoubt,
+        let is_listed = self.listed(head.status.as_str()).is_some();
+        let is_passing = head.status.is_client_error() && asks_for_retry(head) && !is_listed;
+        match effect {
+            Effect::Done | Effect::Failed if is_passing => Effect::NotDone,
             _ => effect,
         }
     }
@@ -111,40 +115,43 @@ impl EffectTable {
             return self.of_answer(head);
         }
         let code = head.status.as_str();
-        let is_keys_result = is_replayed(head)
-            || head.status == 402
-            || matches!(self.listed(code), Some(Effect::Done | Effect::Failed));
-        match self.of(code) {
-            _ if !is_keys_result || asks_for_retry(head) => Effect::InDoubt,
-            Effect::Done => Effect::Done,
-            _ => Effect::Failed,
+        let is_keys_result = (is_replayed(head) || head.status == 402) && !asks_for_retry(head);
+        match (self.listed(code), self.of(code)) {
+            (Some(Effect::NotDone), _) | (None, Effect::NotDone) if is_keys_result => {
+                Effect::Failed
+            }
+            (Some(Effect::NotDone), _) => Effect::InDoubt,
+            (None, _) if !is_keys_result => Effect::InDoubt,
+            (_, effect) => effect,
         }
     }
 
     /// Returns the effect of a code: the one that the rule lists, or else the default. A tool's
     /// success has an empty code.
     pub(crate) fn of(&self, code: &str) -> Effect {
-        let effect = self
-            .listed(code)
-            .unwrap_or_else(|| match default_effect(code) {
-                Effect::Failed => self.listed(FAILED).unwrap_or(Effect::Failed),
-                effect => effect,
-            });
+        let is_redirect = matches!(code.parse(), Ok(300..400));
+        let unknown = if is_redirect {
+            Effect::Done
+        } else {
+            Effect::Failed
+        };
+        let effect = self.listed(code).or_else(|| known_effect(code));
+        let effect = effect.or(self.listed(FAILED)).unwrap_or(unknown);
         #[cfg(feature = "planted-bugs")]
         let effect = crate::gate::planted::misjudge(code, effect);
         effect
     }
 }
 
-fn default_effect(code: &str) -> Effect {
+/// Returns the effect that a code has by its definition, if that says whether the server has acted.
+fn known_effect(code: &str) -> Option<Effect> {
     if code.is_empty() {
-        return Effect::Done;
+        return Some(Effect::Done);
     }
-    match code.parse::<i32>().unwrap_or(0) {
+    Some(match code.parse::<i32>().unwrap_or(0) {
         200..=299 => Effect::Done,
         // Servers send these statuses before they act. The list omits 400, 402 and 409, which some
-        // servers send after doing part of the work. It also omits 302 and 303, which can redirect
-        // either to a result or to a login.
+        // servers send after doing part of the work.
         301 | 307 | 308 | 401 | 403..=408 | 411..=417 | 421..=423 | 425 | 426 | 428 | 429 | 431 => {
             Effect::NotDone
         }
@@ -155,8 +162,8 @@ fn default_effect(code: &str) -> Effect {
         // The SDKs use these three JSON-RPC codes for a closed connection, a time-out and a
         // cancellation.
         500..600 | -32000 | -32001 | -32800 => Effect::InDoubt,
-        _ => Effect::Failed,
-    }
+        _ => return None,
+    })
 }
 
 /// Whether an upstream that honours idempotency keys may keep this error as the key's answer. An
@@ -191,13 +198,20 @@ mod tests {
     use crate::settings::Settings;
 
     #[test]
-    fn an_answer_that_asks_for_a_retry_is_not_done() {
+    fn an_answer_that_asks_for_a_retry_is_not_done_unless_the_rule_lists_it() {
         for case @ (rule, status, (name, value), effect) in [
             ("", 409, ("retry-after", "1"), Effect::NotDone),
             ("", 400, ("stripe-should-retry", "true"), Effect::NotDone),
             ("", 409, ("x-should-retry", "false"), Effect::Failed),
             ("", 202, ("retry-after", "1"), Effect::Done),
-            ("done = [503]", 503, ("retry-after", "1"), Effect::InDoubt),
+            ("done = [503]", 503, ("retry-after", "1"), Effect::Done),
+            ("failed = [429]", 429, ("retry-after", "1"), Effect::Failed),
+            (
+                "done = 'failed'",
+                409,
+                ("retry-after", "1"),
+                Effect::NotDone,
+            ),
             (
                 "idempotent_for = '1h'",
                 409,
@@ -216,22 +230,23 @@ mod tests {
 
     #[test]
     fn an_error_ends_a_repeated_call_only_if_it_is_the_keys_result() {
-        for case @ (status, is_replayed, effect) in [
-            (400, "false", Effect::InDoubt),
-            (302, "false", Effect::InDoubt),
-            (404, "true", Effect::Failed),
-            (402, "false", Effect::Failed),
-            (500, "true", Effect::InDoubt),
+        for case @ (rule, status, is_replayed, effect) in [
+            ("", 400, "false", Effect::InDoubt),
+            ("", 302, "false", Effect::InDoubt),
+            ("", 303, "true", Effect::Done),
+            ("", 404, "true", Effect::Failed),
+            ("", 402, "false", Effect::Failed),
+            ("", 500, "true", Effect::InDoubt),
+            ("failed = [429]", 429, "false", Effect::Failed),
+            ("in_doubt = [402]", 402, "true", Effect::InDoubt),
+            ("not_done = [400]", 400, "false", Effect::InDoubt),
         ] {
+            let effects = EffectTable::new(&Settings::parse(rule).unwrap().rule).unwrap();
             let answer = hyper::Response::builder()
                 .status(status)
                 .header("idempotent-replayed", is_replayed);
             let (head, ()) = answer.body(()).unwrap().into_parts();
-            assert_eq!(
-                EffectTable::default().of_repetition(&head),
-                effect,
-                "{case:?}"
-            );
+            assert_eq!(effects.of_repetition(&head), effect, "{case:?}");
         }
     }
 
@@ -239,10 +254,10 @@ mod tests {
     fn a_status_has_its_default_meaning_unless_the_rule_lists_it() {
         let lists = "done = [500]\nnot_done = [400, 503]";
         for (rule, statuses, effect) in [
-            ("", "200 201 204", Effect::Done),
+            ("", "200 201 204 300 302 303 304", Effect::Done),
             (
                 "",
-                "302 303 400 402 409 isError -32600 -32601 -32603",
+                "400 402 409 isError -32600 -32601 -32603",
                 Effect::Failed,
             ),
             (
@@ -251,10 +266,11 @@ mod tests {
                 Effect::Done,
             ),
             ("done = 'failed'", "404", Effect::NotDone),
+            ("in_doubt = 'failed'", "302 303 400", Effect::InDoubt),
             ("failed = [500, 404]", "500 404", Effect::Failed),
             (
                 "",
-                "307 308 401 403 404 408 413 422 425 429",
+                "301 307 308 401 403 404 408 413 422 425 429",
                 Effect::NotDone,
             ),
             ("", "500 502 503 504", Effect::InDoubt),

@@ -13,7 +13,7 @@ use crate::settings::Settings;
 
 const SETTINGS: &str = r#"
     route = [{ path = "/a/x{id}.json/{*rest}", scope = "{id}/{query.q}/{body.to}/{rest}" }]
-    tool = [{ name = "send", scope = "{tool}/{arguments.to.0}", intent = "{digest}" }]"#;
+    tool = [{ name = "send", scope = "{tool}/{arguments.to.0}", intent = "{arguments.to.0}" }]"#;
 
 /// Returns whether any parser has accepted the input. Panics if an invariant is broken.
 #[must_use]
@@ -69,7 +69,7 @@ fn tool_call(input: &[u8]) -> Option<()> {
     );
     rules(SETTINGS)?
         .1
-        .action(&message, Credentials::default(), &hyper::HeaderMap::new())
+        .action(&message, Credentials::default())
         .ok()
         .map(drop)
 }

@@ -32,19 +32,19 @@ pub(crate) mod planted;
 mod readiness;
 mod refusals;
 mod resend;
-mod stored_errors;
 mod verify;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::{Reason, error_chain};
-use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
 pub(crate) use self::action::{Action, Credentials, FAILED_BEFORE, Passed, Proof, Replay, Target};
 use self::admission::Admission;
+use self::barrier::Readers;
+pub(crate) use self::barrier::task_mark;
 use self::caller::Caller;
 pub(crate) use self::permit::{Ending, Failure, Permit, Sent};
 use self::readiness::LastProbe;
@@ -65,8 +65,7 @@ pub(crate) struct Gate {
     pub(crate) ledger: Ledger,
     cluster: Box<dyn Cluster>,
     last_probe: LastProbe,
-    /// The last certificate for which the gateway has raised a barrier before a read.
-    admitted_reader: Mutex<Option<String>>,
+    readers: Readers,
     /// Tracks the actions that have no result yet. A drain closes the tracker.
     running: TaskTracker,
     /// The outcomes that are not stored yet.
@@ -93,7 +92,7 @@ impl Gate {
             ledger,
             cluster: Box::new(cluster),
             last_probe: LastProbe::default(),
-            admitted_reader: Mutex::default(),
+            readers: Readers::default(),
             running: TaskTracker::new(),
             unstored: TaskTracker::new(),
         })

@@ -16,7 +16,7 @@ use anyhow::Context as _;
 use epoch_core::Scope;
 use epoch_guard::ledger::{
     CallRecord, EndedIntent, Entry, Failed, Finish, Finished, IntentPast, Matched, Matching,
-    RefusalRecord, Reopen, Reopened, Resend, StoredError,
+    RefusalRecord, Reopen, Reopened, Resend,
 };
 use futures::FutureExt as _;
 use uuid::Uuid;
@@ -158,23 +158,6 @@ impl Ledger {
             Self::Postgres(pool) => {
                 pool.run(&failed, |guard, db, failed| {
                     guard.fail_call(db, failed).boxed()
-                })
-                .await
-            }
-        }
-    }
-
-    /// Changes the record of an intent from done to failed.
-    pub(crate) async fn fail_intent(&self, error: StoredError) -> Result<()> {
-        match self {
-            Self::Sqlite(committer) => {
-                committer
-                    .write(move |batch| batch.fail_intent(&error))
-                    .await
-            }
-            Self::Postgres(pool) => {
-                pool.run(&error, |guard, db, error| {
-                    guard.fail_intent(db, error).boxed()
                 })
                 .await
             }

@@ -11,8 +11,9 @@
 //!   honours idempotency keys gets it again, while it is open (`gate/resend.rs`).
 //! - A call whose outcome is unknown is *in doubt*. It stays open, blocks higher epochs, and is
 //!   never pruned (`gate/forward.rs`).
-//! - Only a success marks an intent as used. After an error, the intent is free for a corrected
-//!   call (`effect.rs`).
+//! - A call is replayed only under a name that a person gave it (`naming.rs`).
+//! - A success or a redirect to a result marks an intent as used. After an error, the intent is
+//!   free for a corrected call (`effect.rs`).
 //! - The scope comes from the request, never from the certificate. The exception is the setting
 //!   `scope_prefix` (`rule.rs`).
 //!
@@ -23,15 +24,15 @@
 //! | The gate | `gate.rs`, `gate/action.rs`, `gate/caller.rs` | The path of every write, which knows no protocol; its input and result; its reply. |
 //! | | `gate/verify.rs`, `gate/admission.rs` | Certificates and proofs; the ledger's decision, and waiting for open calls. |
 //! | | `gate/permit.rs`, `gate/forward.rs`, `gate/resend.rs` | The right to send; renewals and outcomes; settling an idempotent upstream's doubts. |
-//! | | `gate/stored_errors.rs`, `stored.rs` | Correcting errors that are stored as done; reading stored answers. |
-//! | | `gate/barrier.rs`, `gate/readiness.rs`, `gate/bundles.rs` | Barriers; the probe of the ledger; new trust bundles for the ledger. |
+//! | | `stored.rs` | Reading stored answers. |
+//! | | `gate/barrier.rs`, `gate/readiness.rs`, `gate/bundles.rs` | Barriers, also before reads; the probe of the ledger; new trust bundles for the ledger. |
 //! | | `refusal.rs`, `gate/refusals.rs` | The error that a caller gets; its metric, log line and record. |
 //! | | `cluster.rs` | The interface to the cluster. |
 //! | The ledger | `ledger.rs`, `ledger/error.rs` | One interface to both databases. |
 //! | | `ledger/sqlite.rs`, `ledger/file.rs`, `ledger/postgres.rs` | Group commit; noticing a lost file; connections to the primary. |
 //! | Rules | `rule.rs`, `template.rs`, `json.rs` | From a request to its scope, intent and check; JSON that has only one reading. |
 //! | | `effect.rs` | Which statuses and errors mean done, failed, not done or in doubt. |
-//! | | `library_ids.rs`, `request_headers.rs` | Which intent ids the libraries have made; which headers count under a guessed one. |
+//! | | `naming.rs`, `library_ids.rs` | What becomes of a write without an intent id; which ids the libraries have made. |
 //! | | `addressee.rs` | Where a call goes and for whom, and so who may get its replay. |
 //! | Checks | `check.rs`, `check/evidence.rs` | The GET that resolves a doubt; what its answer proves. |
 //! | | `http/checks.rs`, `http/logins.rs` | When checks are sent and repeated; the callers' credentials that they carry. |
@@ -45,7 +46,7 @@
 //! | | `mcp/call.rs`, `mcp/result.rs`, `mcp/transport.rs` | A fenced call; what the model reads; the transports' interface. |
 //! | | `mcp/task.rs`, `mcp/cancellation.rs` | Polling a call's task; a client's request to cancel it. |
 //! | | `mcp/streamable.rs`, `mcp/events.rs`, `mcp/sessions.rs` | The transport over HTTP. |
-//! | | `mcp/stdio.rs`, `mcp/stdio/` | The transport over pipes. `mcp/stdio/front.rs` and `mcp/stdio/run_folder.rs` let a call outlive its client. |
+//! | | `mcp/stdio.rs`, `mcp/stdio/` | The transport over pipes. `mcp/stdio/block.rs` stands in for a library. `mcp/stdio/front.rs` and `mcp/stdio/run_folder.rs` let a call outlive its client. |
 //! | The program | `main.rs`, `cli.rs`, `operate.rs` | Commands, the log and exit codes; resolving doubts and reopening intents. |
 //! | | `settings.rs`, `settings/` | Flags and the file. A new setting that a reload cannot change is also listed in `http/site.rs`. |
 //! | | `clock.rs`, `platform.rs` | The clock that the simulation replaces; what differs on macOS. |
@@ -65,10 +66,10 @@ mod json;
 mod ledger;
 mod library_ids;
 mod mcp;
+mod naming;
 mod operate;
 mod platform;
 mod refusal;
-mod request_headers;
 mod rule;
 mod settings;
 #[cfg(test)]

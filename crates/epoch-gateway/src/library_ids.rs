@@ -18,29 +18,22 @@ pub(crate) fn is_of_task(id: &str) -> bool {
     task_step(id).is_some()
 }
 
-/// Whether a client library generated this id, for a call to which the user gave no intent id.
-pub(crate) fn is_guessed(id: &str) -> bool {
+/// Whether a package of version 0.2.0 generated this id, for a call that its user did not name.
+pub(crate) fn is_generated(id: &str) -> bool {
     if let Some(random) = id.strip_prefix("guess:") {
         return is_hex(&random.replace('-', ""), 32);
     }
-    next_count(id).is_some()
+    let step: Vec<_> = task_step(id).unwrap_or_default().split(':').collect();
+    match step[..] {
+        ["post", digest, _count] => is_hex(digest, 16),
+        ["tool", digest, _count] => is_hex(digest, 64),
+        _ => false,
+    }
 }
 
-/// Whether the id belongs to the second or a later one of a task's equal calls.
+/// Whether such a package generated this id for the second or a later one of a task's equal calls.
 pub(crate) fn is_later_count(id: &str) -> bool {
-    next_count(id).is_some() && !id.ends_with(":1")
-}
-
-/// If the id stands for the n-th equal call of a task, returns the id of the next equal call.
-pub(crate) fn next_count(id: &str) -> Option<String> {
-    let step: Vec<_> = task_step(id)?.split(':').collect();
-    let (digest, digits, count) = match step[..] {
-        ["post", digest, count] => (digest, 16, count),
-        ["tool", digest, count] => (digest, 64, count),
-        _ => return None,
-    };
-    let next = count.parse::<u64>().ok()?.checked_add(1)?;
-    is_hex(digest, digits).then_some(format!("{}{next}", id.strip_suffix(count)?))
+    is_of_task(id) && is_generated(id) && !id.ends_with(":1")
 }
 
 #[cfg(test)]
@@ -60,7 +53,7 @@ mod tests {
             ("guess:42".to_owned(), (false, false)),
             ("task:42:charge".to_owned(), (false, false)),
         ] {
-            assert_eq!((is_of_task(&id), is_guessed(&id)), expected, "{id}");
+            assert_eq!((is_of_task(&id), is_generated(&id)), expected, "{id}");
         }
     }
 }

@@ -12,15 +12,14 @@
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use epoch_core::{IntentId, PayloadDigest, Scope};
 use epoch_guard::ledger::{Call, Matching};
-use hyper::HeaderMap;
 use uuid::Uuid;
 
 use crate::check::{CheckRule, CheckRuleError};
 use crate::effect::{EffectListError, EffectTable};
-use crate::gate::{Action, Credentials, SETTLED_BY_RESENDING, Target};
+use crate::gate::{Action, Credentials, SETTLED_BY_RESENDING, Target, task_mark};
 use crate::library_ids;
+use crate::naming::Naming;
 use crate::refusal::{Refusal, Result};
-use crate::request_headers::{IgnoredHeaders, NotAHeader};
 use crate::settings::RuleSettings;
 use crate::template::{Template, TemplateError, Values};
 
@@ -38,7 +37,6 @@ pub(crate) struct Rule {
     pub(crate) effects: EffectTable,
     target: Target<Template>,
     intent: Option<Template>,
-    ignored_headers: IgnoredHeaders,
     check: Option<CheckRule>,
 }
 
@@ -51,8 +49,6 @@ pub(crate) struct Write<'a> {
     pub(crate) operation: &'a str,
     /// The digest of the body, or of the tool's arguments.
     pub(crate) content: PayloadDigest,
-    /// The request's headers. They distinguish requests only under a guessed intent.
-    pub(crate) headers: &'a HeaderMap,
     /// What operators see of the call.
     pub(crate) summary: String,
     pub(crate) values: Values<'a>,
@@ -71,14 +67,18 @@ pub(crate) enum RuleError {
     KeysExpireTooSoon,
     #[error("give either idempotent_for or a check")]
     IdempotentWithCheck,
+    #[error(
+        "{{digest}} and ignored_headers are gone, because an equal request need not be a retry; \
+         build `intent` from a value that names the action, or leave it to the caller (upgrade step \
+         \"Remove {{digest}} from routes\" in the changelog of 0.3.0)"
+    )]
+    Digest,
     #[error(transparent)]
     Template(#[from] TemplateError),
     #[error(transparent)]
     Check(#[from] CheckRuleError),
     #[error(transparent)]
     EffectList(#[from] EffectListError),
-    #[error(transparent)]
-    NotAHeader(#[from] NotAHeader),
 }
 
 impl Rule {
@@ -92,6 +92,7 @@ impl Rule {
         if settings.read_only == Some(true) {
             return Ok(None);
         }
+        refuse_digest(&settings)?;
         let target = parse_target(&settings, variables)?;
         if settings.timeout().is_zero() {
             return Err(RuleError::ZeroTimeout);
@@ -108,15 +109,13 @@ impl Rule {
             .check
             .as_ref()
             .map(|check| CheckRule::new(check, upstream, variables));
-        let intent_variables = [variables, &["digest"]].concat();
         let intent = settings
             .intent
             .as_ref()
-            .map(|text| Template::parse_using(text, &intent_variables));
+            .map(|text| Template::parse_using(text, variables));
         Ok(Some(Self {
             target,
             intent: intent.transpose()?,
-            ignored_headers: IgnoredHeaders::new(&settings)?,
             check: check.transpose()?,
             effects: EffectTable::new(&settings)?,
             settings,
@@ -126,10 +125,6 @@ impl Rule {
     /// Builds the action, with a new call id. It verifies no credential: the gate does.
     pub(crate) fn action(&self, write: Write<'_>) -> Result<Action> {
         let payload = PayloadDigest::of(&[&write.content.0, write.operation.as_bytes()].concat());
-        let values = |name: &str| match name {
-            "digest" => Ok(Some(BASE64_URL_SAFE_NO_PAD.encode(payload.0))),
-            _ => (write.values)(name),
-        };
         let target = match &self.target {
             Target::Under(prefix) => Target::Under(prefix.clone()),
             Target::Exactly(template) => {
@@ -137,17 +132,29 @@ impl Rule {
                 Target::Exactly(scope.map_err(Refusal::invalid)?)
             }
         };
-        let intent = self.intent_id(write.intent, &values)?;
+        let block = &write.credentials.block;
+        let (intent, naming) = match self.intent_id(write.intent, write.values)? {
+            None if self.settings.repeatable != Some(true) => block.name_write()?,
+            intent => (intent, Naming::Declared),
+        };
         let addressee = write.credentials.addressee;
         let idempotent_for = self.settings.idempotent_for();
         let check = match &self.check {
             Some(check) => {
-                let task_key = write.intent.filter(|key| library_ids::is_of_task(key));
-                Some(check.render(&values, intent.as_ref(), task_key, addressee)?)
+                let step = block.step.as_deref().filter(|_| naming == Naming::Step);
+                let task_key = write
+                    .intent
+                    .or(step)
+                    .filter(|key| library_ids::is_of_task(key));
+                Some(check.render(write.values, intent.as_ref(), task_key, addressee)?)
             }
             None => idempotent_for.map(|_| SETTLED_BY_RESENDING.to_owned()),
         };
-        let matching = self.matching(&write, intent.is_some());
+        let mut summary = write.summary;
+        if check.is_some() {
+            summary.extend(block.task_intent().as_ref().map(task_mark));
+        }
+        let matching = matching(intent.as_ref(), addressee.digest);
         let revision = write.credentials.expected_revision.as_ref();
         let revision = revision.map(|text| text.trim().parse()).transpose();
         let wrong = |_| Refusal::invalid("the expected revision must be a whole number");
@@ -158,13 +165,14 @@ impl Rule {
             payload,
             expected_revision: revision.map_err(wrong)?,
             proof: None,
-            summary: write.summary,
+            summary,
         };
         Ok(Action {
             target,
             credentials: write.credentials,
             demands_proof: self.settings.proof == Some(true),
             call: Some(call),
+            naming,
             matching,
             effects: self.effects.clone(),
             idempotent_for,
@@ -196,41 +204,39 @@ impl Rule {
         parsed.map(Some).map_err(Refusal::invalid)
     }
 
-    /// Which earlier calls this write can be a retry of.
-    fn matching(&self, write: &Write<'_>, has_intent: bool) -> Matching {
-        let mut matching = Matching::default();
-        // Leave out the addressee if there is no intent. Nothing is replayed then, and older
-        // gateways, of ledger format 3, can still compare the call's digest, which they compute
-        // without an addressee.
-        matching.addressee = write.credentials.addressee.digest.filter(|_| has_intent);
-        let uses_key = self.intent.is_none() || self.intent_uses("header.idempotency-key");
-        // With `{digest}`, two equal requests may be a retry or two actions, and the ledger decides
-        // which. If a library chose the id, it has already made that decision.
-        matching.is_guessed = !uses_key && self.intent_uses("digest");
-        if matching.is_guessed || uses_key && write.intent.is_some_and(library_ids::is_guessed) {
-            matching.headers = Some(self.ignored_headers.digest(write.headers));
-        } else {
-            matching.replays_failures = has_intent;
-        }
-        let caller_key = write.intent.filter(|key| !UNSET.contains(key));
-        matching.caller_key = caller_key.and_then(|key| IntentId::parse(key).ok());
-        #[cfg(feature = "planted-bugs")]
-        crate::gate::planted::widen(&mut matching);
-        matching
-    }
-
-    fn intent_uses(&self, variable: &str) -> bool {
-        self.intent
-            .as_ref()
-            .is_some_and(|template| template.uses(variable))
-    }
-
     /// Whether the gateway must replace the caller's idempotency key by one derived from the
     /// intent. An SDK generates a new key for each call, so the upstream could not recognise a
     /// retry by the caller's key.
     pub(crate) fn replaces_key(&self) -> bool {
         self.intent.is_some() && self.settings.idempotent_for().is_some()
     }
+}
+
+/// Which earlier calls a write can be a retry of.
+fn matching(intent: Option<&IntentId>, addressee: Option<PayloadDigest>) -> Matching {
+    let mut matching = Matching::default();
+    // Without an intent nothing is replayed, so the addressee does not matter.
+    if let Some(intent) = intent {
+        matching.addressee = addressee;
+        // A package that generates ids gives a failed call's id to the next equal call.
+        matching.replays_failures = !library_ids::is_generated(intent.as_str());
+    }
+    #[cfg(feature = "planted-bugs")]
+    crate::gate::planted::widen(&mut matching);
+    matching
+}
+
+/// Refuses the settings of guessed intents. That includes a path's variable named `digest`, because
+/// version 0.2.0 put the request's hash in its place.
+fn refuse_digest(settings: &RuleSettings) -> Result<(), RuleError> {
+    let of_check = settings.check.iter();
+    let of_check = of_check.flat_map(|check| check.contains.iter().chain([&check.path]));
+    let uses_digest = |text: &String| Template::parse(text).is_ok_and(|text| text.uses("digest"));
+    if settings.intent.iter().chain(of_check).any(uses_digest) || settings.ignored_headers.is_some()
+    {
+        return Err(RuleError::Digest);
+    }
+    Ok(())
 }
 
 fn parse_target(

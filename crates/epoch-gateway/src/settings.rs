@@ -148,9 +148,11 @@ settings! {
         /// How long the API honours Idempotency-Key, such as 24h. The gateway then settles a doubt
         /// by sending the call again.
         idempotent_for: Span,
-        /// Further headers that differ between a request and its retry, such as X-Trace or X-Try-*.
-        /// If the intent is guessed, requests that differ in any other header count as different
-        /// requests.
+        /// The write is harmless to repeat, so it needs no intent id under a task.
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        repeatable: bool,
+        /// Refused, with its upgrade step.
+        #[arg(hide = true)]
         ignored_headers: Words,
         /// Answers that count as a success: HTTP statuses, JSON-RPC errors, isError or failed.
         #[arg(allow_hyphen_values = true)]
@@ -397,7 +399,7 @@ pub(crate) fn is_url(ledger: &str) -> bool {
 }
 
 /// An environment variable. An empty one counts as unset.
-fn variable(name: &str) -> Option<String> {
+pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name)
         .ok()
         .filter(|value| !value.trim().is_empty())

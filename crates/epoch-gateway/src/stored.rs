@@ -3,9 +3,8 @@
 use crate::http::answer;
 use crate::mcp::result;
 
-/// Returns the answer's code for the [`EffectTable`](crate::effect::EffectTable), if it is an
-/// error.
-pub(crate) fn error_code(outcome: &[u8]) -> Option<String> {
+/// Returns the answer's status or error code, unless it is a success.
+fn error_code(outcome: &[u8]) -> Option<String> {
     match answer::decode(outcome) {
         Some(answer) if answer.status().is_success() => None,
         Some(answer) => Some(answer.status().as_str().to_owned()),
@@ -19,7 +18,9 @@ pub(crate) fn error_code(outcome: &[u8]) -> Option<String> {
 /// call".
 pub(crate) fn ending(outcome: &[u8]) -> String {
     match error_code(outcome) {
-        Some(code) => format!("ended with {code}, which the gateway's settings count as done"),
+        Some(code) => {
+            format!("ended with {code}, which uses up an intent but is no proof of success")
+        }
         None if outcome.is_empty() => "is recorded as done, without its answer".to_owned(),
         None => "succeeded".to_owned(),
     }

@@ -84,17 +84,6 @@ pub struct Matching {
     /// was stored with a different addressee, it is not replayed. If it was stored without an
     /// addressee, it is replayed.
     pub addressee: Option<PayloadDigest>,
-    /// Whether the intent id was derived from the payload alone. If so, an equal call counts as a
-    /// retry only if no other write came in between. Otherwise it is a new *occurrence* of the
-    /// intent.
-    pub is_guessed: bool,
-    /// The caller's own key for a call whose intent id is guessed (derived from the payload). If
-    /// the same grant sends the same key again, the call is a retry.
-    pub caller_key: Option<IntentId>,
-    /// The digest of the request's headers, if the intent id was chosen without regard to them. The
-    /// id belongs to the first headers that it is used with. A call with other headers gets an id
-    /// of its own.
-    pub headers: Option<PayloadDigest>,
     /// Applies if an identical earlier call has failed, but may have had an effect. If true, this
     /// call gets the stored answer of that call, and [`Matched::is_failure`] marks the replay. If
     /// false, this call is admitted again.
@@ -117,44 +106,14 @@ impl Matching {
         digest.0[..REQUEST_BYTES].copy_from_slice(&request.0[..REQUEST_BYTES]);
         digest
     }
-
-    /// Returns the stem, which is the common prefix for the ids of a guessed intent's occurrences.
-    /// The first occurrence is stored under the intent id itself, and later occurrences under
-    /// `STEM#NUMBER`. The stem is not the whole id, because the id may be too long to append a
-    /// number to.
-    pub(crate) fn stem(&self, call: &Call) -> Option<String> {
-        let intent = call.intent.as_ref().filter(|_| self.is_guessed)?;
-        Some(stem_of(intent.as_str()))
-    }
-
-    /// Returns a copy of the call with a variant of its intent id. The variant is used if the
-    /// original id was first used with other [`headers`](Self::headers).
-    pub(crate) fn variant(&self, call: &Call) -> Option<Call> {
-        let stem = stem_of(call.intent.as_ref()?.as_str());
-        let id = format!("{stem}~{}", short_hex(self.headers?));
-        Some(Call {
-            intent: Some(IntentId::parse(&id).ok()?),
-            ..call.clone()
-        })
-    }
 }
 
-fn stem_of(intent: &str) -> String {
-    short_hex(PayloadDigest::of(intent.as_bytes()))
-}
-
-fn short_hex(digest: PayloadDigest) -> String {
-    digest.0.map(|byte| format!("{byte:02x}"))[..16].concat()
-}
-
-/// A decision, and the intent id that it is about.
+/// A decision, and what the ledger knows of the call's intent.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Matched {
     /// The decision.
     pub begun: Begun,
-    /// The call's own intent id, or the id of its occurrence if the intent is guessed.
-    pub intent: Option<IntentId>,
     /// The number of times that the intent has failed or was reopened. It does not change while a
     /// call of the intent is open. If an upstream stores its answers by idempotency key, it needs a
     /// new key in each round.
@@ -171,7 +130,6 @@ impl From<Begun> for Matched {
     fn from(begun: Begun) -> Self {
         Self {
             begun,
-            intent: None,
             round: 0,
             is_failure: false,
             first_outcome: None,
@@ -288,19 +246,6 @@ pub struct Failed {
     pub outcome: Option<Vec<u8>>,
 }
 
-/// A request to record a done intent as failed, because its stored outcome is an error.
-#[derive(Debug, Clone)]
-pub struct StoredError {
-    /// The resource's scope.
-    pub scope: Scope,
-    /// The intent id.
-    pub intent: IntentId,
-    /// Nothing changes unless the intent still has this outcome.
-    pub outcome: Vec<u8>,
-    /// False if the error proves that the call had no effect.
-    pub may_have_acted: bool,
-}
-
 /// A request to forget how an intent has ended, so that its next call is admitted.
 #[derive(Debug, Clone)]
 pub struct Reopen {
@@ -337,8 +282,6 @@ pub struct IntentPast {
     /// failed call of another intent counts too if its [check](Call::check) begins with the text
     /// given in the query.
     pub may_have_acted: bool,
-    /// Whether a call of the intent is done or open.
-    pub is_used: bool,
 }
 
 /// An intent whose calls can be replayed.

@@ -112,8 +112,6 @@ bugs! {
     /// A gateway replays an intent even if the new call is for another upstream, or on behalf of
     /// another party.
     ReplayForAnyone,
-    /// A gateway treats an identical request as a retry, whatever was written in between.
-    GuessNeverEnds,
     /// A gateway stores an answer that asks for a retry as the call's outcome.
     RetryStoredAsDone,
     /// A gateway records an error as the outcome "done".
@@ -125,8 +123,6 @@ bugs! {
     TaskKeyUnscoped,
     /// A gateway sends a corrected call with the same idempotency key as the call that failed.
     KeyOutlivesFailure,
-    /// A gateway treats requests that differ in a header as the same request.
-    HeadersIgnored,
     /// A node saves its state without flushing its history of grants.
     HistoryNotFlushed = "history-not-flushed",
     /// Every expiry is attributed to the stall limit.

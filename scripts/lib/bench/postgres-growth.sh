@@ -19,15 +19,15 @@ BEGIN
     PERFORM epoch_guard.admit(granted ->> 'certificate', scope, 'write');
     COMMIT;
     PERFORM epoch_guard.begin_call(granted ->> 'certificate', scope, jsonb_build_object('id', id,
-        'intent', 'call', 'stem', 'stem', 'payload_sha256', repeat('0', 64), 'summary', '', 'lease_ms', 9000), NULL);
+        'intent', 'call', 'payload_sha256', repeat('0', 64), 'summary', '', 'lease_ms', 9000), NULL);
     COMMIT;
     PERFORM epoch_guard.finish_call(id, 'done', NULL, NULL, NULL);
     ASSERT FOUND, 'the call has not begun';
 END $$;
 CREATE VIEW sizes AS
-    SELECT format('%s fences, %s intents, %s guesses, %s kB with indexes',
+    SELECT format('%s fences, %s intents, %s kB with indexes',
         (SELECT count(*) FROM epoch_guard.fence), (SELECT count(*) FROM epoch_guard.intent),
-        (SELECT count(*) FROM epoch_guard.guess), div(sum(pg_total_relation_size(oid)), 1024)) AS line
+        div(sum(pg_total_relation_size(oid)), 1024)) AS line
     FROM pg_class WHERE relnamespace = 'epoch_guard'::regnamespace AND relkind = 'r' AND relname <> 'comb_entry';
 SQL
 

@@ -15,15 +15,15 @@ epochd dev --client-port 7700 --peer-port 7710 --admin-port 7720 2>dev.log &
 until grep -qs 'the cluster is ready' dev.log; do kill -0 $!; sleep 0.1; done
 # The gateway needs an upstream, and any answer will do, so the calls read from the cluster.
 "$EPOCH_GATEWAY_BIN" --listen $gateway --upstream http://127.0.0.1:7700 --methods GET --scope-prefix jobs/ \
-    --intent '{digest}' --ledger ledger.db --pin "$(epochctl key pin --root epochd-data/root-key.json)" 2>gateway.log &
+    --intent read --ledger ledger.db --pin "$(epochctl key pin --root epochd-data/root-key.json)" 2>gateway.log &
 until grep -qs 'the gateway is listening' gateway.log; do kill -0 $!; sleep 0.1; done
 epochctl guard install --database ledger.db --set "intent_age=${seconds}s" >/dev/null
 epochctl guard forget --database ledger.db jobs/ --after "${seconds}s" >/dev/null
 
 sizes() {
     python3 -c 'import sqlite3, sys; print(*sqlite3.connect("ledger.db").execute(sys.argv[1]).fetchone())' "
-        SELECT printf('%d fences, %d intents, %d guesses, %d kB with indexes', (SELECT count(*) FROM epoch_fence),
-            (SELECT count(*) FROM epoch_intent), (SELECT count(*) FROM epoch_guess), page_count * page_size / 1024)
+        SELECT printf('%d fences, %d intents, %d kB with indexes', (SELECT count(*) FROM epoch_fence),
+            (SELECT count(*) FROM epoch_intent), page_count * page_size / 1024)
         FROM pragma_page_count, pragma_page_size"
 }
 

@@ -7,6 +7,7 @@ use epoch_guard::ledger::{Call, Matching};
 
 use crate::addressee::Addressee;
 use crate::effect::{Effect, EffectTable};
+use crate::naming::{Block, Naming};
 
 /// A write or a barrier, before anything is verified.
 pub(crate) struct Action {
@@ -16,9 +17,10 @@ pub(crate) struct Action {
     pub(crate) demands_proof: bool,
     /// `None` for a barrier.
     pub(crate) call: Option<Call>,
+    pub(crate) naming: Naming,
     /// Which earlier calls this one can be a retry of.
     pub(crate) matching: Matching,
-    /// How to interpret the upstream's answers, both new ones and those that the ledger has stored.
+    /// How to interpret the upstream's answers.
     pub(crate) effects: EffectTable,
     /// How long the upstream deduplicates calls by idempotency key. `None` if it does not.
     pub(crate) idempotent_for: Option<Duration>,
@@ -37,6 +39,7 @@ impl Action {
             credentials,
             demands_proof: false,
             call: None,
+            naming: Naming::Declared,
             matching: Matching::default(),
             effects: EffectTable::default(),
             idempotent_for: None,
@@ -64,6 +67,7 @@ pub(crate) struct Credentials {
     /// revision that no scope can reach.
     pub(crate) expected_revision: Option<String>,
     pub(crate) addressee: Addressee,
+    pub(crate) block: Block,
 }
 
 /// A proof of possession, and the request that it must be for.
@@ -92,16 +96,29 @@ pub(crate) enum Passed<A> {
     Barrier(serde_json::Value),
 }
 
+impl<A> Passed<A> {
+    /// The effect of the call, or of the earlier call whose answer is replayed.
+    pub(crate) fn effect(&self) -> Effect {
+        match self {
+            Self::Answered { effect, .. } => *effect,
+            Self::Replay {
+                kind: Replay::Done, ..
+            } => Effect::Done,
+            Self::Replay {
+                kind: Replay::Failure,
+                ..
+            } => Effect::Failed,
+            Self::Barrier(_) => Effect::NotDone,
+        }
+    }
+}
+
 /// Why a call gets a stored answer.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Replay {
-    /// The call has an explicitly named intent, and that intent is already done.
-    Named,
-    /// The call's intent was guessed. An equal request is already done, so this call is treated as
-    /// its retry.
-    Guessed,
-    /// An equal request with the same explicitly named intent has failed, but may have had an
-    /// effect.
+    /// The call's intent is already done.
+    Done,
+    /// An equal request with the same intent has failed, but may have had an effect.
     Failure,
 }
 

@@ -24,6 +24,7 @@ use super::verify::{authorize, verify};
 use super::{Action, Gate, LOG_TARGET, Passed, Permit, Replay};
 use crate::clock::uptime;
 use crate::ledger::error::LedgerError;
+use crate::naming::{self, Naming};
 use crate::refusal::{Refusal, Result};
 use crate::stored;
 
@@ -81,17 +82,18 @@ impl Gate {
         // Whether any pass through this loop has raised the fence. A barrier's receipt must report
         // that, even if that pass was then blocked by an open call.
         let mut has_raised = false;
+        let intent = entry.call.as_ref().and_then(|call| call.intent.clone());
+        self.readers.remove_other(&entry.certificate);
         while !self.running.is_closed() {
             // Create the permit before the commit, so that it expires before the call's lease.
             let mut permit = Permit::new(id);
             let matched = self.decide(action, entry).await?;
-            let intent = matched.intent.clone();
-            permit.intent = intent.map(|intent| (entry.scope.clone(), intent));
+            permit.intent = intent.clone().map(|intent| (entry.scope.clone(), intent));
             permit.round = matched.round;
             match matched.begun {
                 Begun::InFlight => return Ok(Admission::Forward(permit)),
                 Begun::Replay { outcome, revision } => {
-                    let kind = count_replay(action, &permit, matched.is_failure);
+                    let kind = count_replay(&permit, matched.is_failure);
                     return Ok(Admission::Settled(Passed::Replay {
                         outcome,
                         revision,
@@ -99,7 +101,8 @@ impl Gate {
                     }));
                 }
                 Begun::Barrier { raised, revision } => {
-                    let receipt = barrier_receipt(entry, raised || has_raised, revision);
+                    self.readers.add(&entry.certificate);
+                    let receipt = barrier_receipt(entry, raised || has_raised, Some(revision));
                     return Ok(Admission::Settled(Passed::Barrier(receipt)));
                 }
                 Begun::Refused {
@@ -108,6 +111,7 @@ impl Gate {
                     intent_recorded,
                 } => {
                     let refusal = match matched.first_outcome {
+                        Some(_) if action.naming == Naming::Step => naming::second_in_step(),
                         Some(outcome) => Refusal::reused(&message, stored::ending(&outcome)),
                         None => Refusal::new(reason, message),
                     };
@@ -133,6 +137,10 @@ impl Gate {
                     if in_doubt && let Some(permit) = self.take_over(action, call, permit).await? {
                         return Ok(Admission::TakeOver(permit));
                     }
+                    if in_doubt && entry.call.is_none() && self.awaits_retry(action, entry).await? {
+                        let receipt = barrier_receipt(entry, has_raised, None);
+                        return Ok(Admission::Settled(Passed::Barrier(receipt)));
+                    }
                     // If this call repeats the open call, do not wait for that call. Without an
                     // intent id, the repeat would be admitted as a second call as soon as the first
                     // is done.
@@ -150,24 +158,16 @@ impl Gate {
         Err(Refusal::not_forwarded("the gateway is shutting down"))
     }
 
-    /// Gets the ledger's decision. If the decision is based on an intent that is stored as done
-    /// although its answer was an error, this corrects the record and asks again.
+    /// Gets the ledger's decision.
     async fn decide(self: &Arc<Self>, action: &Action, entry: &Entry) -> Result<Matched> {
-        let begin = async || {
-            let begun = self.ledger.begin(entry, &action.matching, &*self.cluster);
-            begun.await.inspect_err(|error| {
-                // The call will not be sent, so withdraw it. If the commit did succeed, its record
-                // would otherwise block successors until an operator resolved it.
-                if let (LedgerError::MayHaveCommitted(_), Some(call)) = (error, &entry.call) {
-                    self.withdraw(call.id);
-                }
-            })
-        };
-        let mut matched = begin().await?;
-        if self.correct_stored_error(action, entry, &matched).await? {
-            matched = begin().await?;
+        let begun = self.ledger.begin(entry, &action.matching, &*self.cluster);
+        let matched = begun.await;
+        // The call will not be sent, so withdraw it. If the commit did succeed, its record would
+        // otherwise block successors until an operator resolved it.
+        if let (Err(LedgerError::MayHaveCommitted(_)), Some(call)) = (&matched, &entry.call) {
+            self.withdraw(call.id);
         }
-        Ok(matched)
+        Ok(matched?)
     }
 
     /// Asks the cluster whether the grant is still held.
@@ -193,7 +193,7 @@ impl Gate {
 
 /// Counts a replay, and returns its kind. For a replayed failure, it logs the scope and the intent
 /// id, which an operator needs for the `reopen` command.
-fn count_replay(action: &Action, permit: &Permit, is_failure: bool) -> Replay {
+fn count_replay(permit: &Permit, is_failure: bool) -> Replay {
     metrics::counter!("epoch_gateway_writes_total", "result" => "replayed").increment(1);
     match &permit.intent {
         Some((scope, intent)) if is_failure => {
@@ -202,13 +202,13 @@ fn count_replay(action: &Action, permit: &Permit, is_failure: bool) -> Replay {
             tracing::info!(target: LOG_TARGET, scope, intent, "a failed call's error is replayed");
             Replay::Failure
         }
-        _ if action.matching.replays_failures => Replay::Named,
-        _ => Replay::Guessed,
+        _ => Replay::Done,
     }
 }
 
-/// Builds the receipt that the caller of a barrier gets.
-fn barrier_receipt(entry: &Entry, raised: bool, revision: u64) -> serde_json::Value {
+/// Builds the receipt that the caller of a barrier gets. While a call is open, the revision is
+/// unknown.
+fn barrier_receipt(entry: &Entry, raised: bool, revision: Option<u64>) -> serde_json::Value {
     json!({
         "scope": entry.scope,
         "incarnation": entry.certificate.incarnation(),

@@ -54,12 +54,6 @@ pub(crate) fn widen(matching: &mut Matching) {
     if Bug::ReplayForAnyone.is_planted() {
         matching.addressee = None;
     }
-    if Bug::GuessNeverEnds.is_planted() {
-        matching.is_guessed = false;
-    }
-    if Bug::HeadersIgnored.is_planted() {
-        matching.headers = None;
-    }
 }
 
 pub(crate) fn misjudge(code: &str, effect: Effect) -> Effect {

@@ -32,8 +32,7 @@ pub(crate) fn of_write(
             .map(|(_, value)| value.clone())),
     };
     let mut operation = format!("{} {}", head.method, head.uri);
-    // These headers determine what a request does. Under a named intent, all other headers may
-    // differ between retries.
+    // These headers determine what a request does. All other headers may differ between retries.
     for name in ["content-range", "destination", "soapaction", "x-amz-target"] {
         operation.extend(header(&head.headers, name)?.map(|value| format!("\n{name}: {value}")));
     }
@@ -43,7 +42,6 @@ pub(crate) fn of_write(
         intent: header(&head.headers, "idempotency-key")?.map(|key| key.trim_matches('"')),
         operation: &operation,
         content: content.digest,
-        headers: &head.headers,
         summary: request::summary(head),
         values: &values,
     })

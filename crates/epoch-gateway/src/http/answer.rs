@@ -9,7 +9,9 @@ use hyper::{HeaderMap, Response, StatusCode};
 use serde_json::json;
 
 use super::body::Body;
+use crate::effect::Effect;
 use crate::gate::{FAILED_BEFORE, Passed, Replay};
+use crate::naming::Naming;
 use crate::refusal::Refusal;
 
 /// A response with all of its body.
@@ -18,7 +20,13 @@ pub(crate) type Answer = Response<Bytes>;
 /// The prefix of a stored answer. Status, headers and body follow as in HTTP, with `\n` for CRLF.
 const MAGIC: &str = "http1 ";
 /// Headers that are not stored for replays, because they belong to one response or one caller.
-const NOT_STORED: &[&str] = &["date", "server", "set-cookie", "content-length"];
+const NOT_STORED: &[&str] = &[
+    "date",
+    "server",
+    "set-cookie",
+    "content-length",
+    "epoch-step",
+];
 
 pub(crate) fn whole(answer: Answer) -> Response<Body> {
     answer.map(|bytes| {
@@ -61,7 +69,8 @@ pub(crate) fn refused(refusal: &Refusal) -> Answer {
     answer.map(|_| format!("{problem}\n").into())
 }
 
-pub(crate) fn passed(passed: Passed<Answer>) -> Answer {
+pub(crate) fn passed(passed: Passed<Answer>, naming: Naming) -> Answer {
+    let effect = passed.effect();
     let (mut answer, revision) = match passed {
         Passed::Answered {
             answer, revision, ..
@@ -76,24 +85,28 @@ pub(crate) fn passed(passed: Passed<Answer>) -> Answer {
     if let Some(revision) = revision {
         set(answer.headers_mut(), "epoch-revision", revision);
     }
+    mark_step(answer.headers_mut(), naming, effect);
     answer
+}
+
+/// Tells the caller if the call has used up the name of its step.
+pub(super) fn mark_step(headers: &mut HeaderMap, naming: Naming, effect: Effect) {
+    if naming == Naming::Step && effect == Effect::Done {
+        set(headers, "epoch-step", "done");
+    }
 }
 
 fn replayed(outcome: &[u8], kind: Replay) -> Answer {
     let mut answer = decode(outcome).unwrap_or_else(|| match kind {
         // Use status 422, because no client retries it automatically.
         Replay::Failure => stand_in(StatusCode::UNPROCESSABLE_ENTITY, FAILED_BEFORE),
-        Replay::Named | Replay::Guessed => omitted(StatusCode::OK),
+        Replay::Done => omitted(StatusCode::OK),
     });
     let headers = answer.headers_mut();
     set(headers, "idempotent-replayed", true);
-    match kind {
-        Replay::Named => {}
-        Replay::Guessed => set(headers, "epoch-guessed", true),
-        Replay::Failure => {
-            set(headers, "epoch-outcome", "failed");
-            set(headers, "epoch-detail", FAILED_BEFORE);
-        }
+    if kind == Replay::Failure {
+        set(headers, "epoch-outcome", "failed");
+        set(headers, "epoch-detail", FAILED_BEFORE);
     }
     answer
 }

@@ -1,6 +1,6 @@
 //! Sorts requests into four kinds: requests to the gateway itself, reads, writes and MCP messages.
 //!
-//! **Invariant:** a request bypasses the gate only if it is a read that no route fences, if its
+//! **Invariant:** a request is sent without a record only if it is a read that no route fences, if its
 //! route is read-only, or if it is MCP traffic other than a fenced tool call. A write without a
 //! route is refused, so a forgotten route opens no way around the fence.
 
@@ -21,8 +21,8 @@ use super::server::Server;
 use super::site::Site;
 use super::{action, host, write};
 use crate::mcp;
+use crate::naming::Naming;
 use crate::refusal::{Refusal, Result};
-use crate::settings::read_text;
 
 /// The time-out for reading the gauges, so that a metrics scrape does not hang when the ledger
 /// does.
@@ -93,6 +93,8 @@ impl Server {
             .routes
             .iter()
             .find_map(|route| Some((route, route.matches(&head.method, &path)?)));
+        // An MCP client's GET needs no barrier, because it only listens for notifications.
+        let shows_data = found.is_some() || site.tools.is_none();
         let timeout = match found {
             Some((route, captures)) => {
                 let content = request::Content::of(head, &body)?;
@@ -119,10 +121,10 @@ impl Server {
                 ));
             }
         };
-        // An MCP client's GET needs no barrier, because it only listens for notifications.
-        if let Some(file) = site.certificate_file(head).filter(|_| site.tools.is_none()) {
-            let certificate = read_text(file).map_err(Refusal::uncertified)?;
-            let admitting = self.gate.admit_read(certificate, site.settings.rule.wait());
+        if shows_data && site.has_certificate(head) {
+            let admitting = self
+                .gate
+                .admit_read(site.credentials(head)?, site.settings.rule.wait());
             if let Err(refusal) = Box::pin(admitting).await {
                 return Ok(whole(answer::refused(&refusal)));
             }
@@ -152,7 +154,9 @@ impl Server {
                 let raising = self
                     .gate
                     .barrier(site.credentials(head)?, site.settings.rule.wait());
-                raising.await.map(answer::passed)
+                raising
+                    .await
+                    .map(|receipt| answer::passed(receipt, Naming::Declared))
             }
             ("GET" | "HEAD", "healthz") => Ok(text("ok\n".into())),
             ("GET" | "HEAD", "readyz") => self.gate.readiness().await.map(|()| text("ok\n".into())),

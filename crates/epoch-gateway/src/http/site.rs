@@ -19,6 +19,7 @@ use crate::gate::{Credentials, Proof};
 use crate::mcp::cancellation::Tasks;
 use crate::mcp::sessions::Sessions;
 use crate::mcp::tools::Tools;
+use crate::naming::Block;
 use crate::refusal::{self, Refusal};
 use crate::settings::{Settings, read_text};
 
@@ -132,10 +133,14 @@ impl Site {
 
     /// The certificate file to use for a request that brings no certificate. Any web page can post
     /// to loopback, so this is `None` for a request with an `Origin`.
-    pub(crate) fn certificate_file(&self, head: &Parts) -> Option<&Path> {
+    fn certificate_file(&self, head: &Parts) -> Option<&Path> {
         let has = |name| head.headers.contains_key(name);
         let file = self.settings.certificate_file.as_deref();
         file.filter(|_| !has("epoch-certificate") && !has("origin") && !has("sec-fetch-site"))
+    }
+
+    pub(crate) fn has_certificate(&self, head: &Parts) -> bool {
+        head.headers.contains_key("epoch-certificate") || self.certificate_file(head).is_some()
     }
 
     pub(crate) fn credentials(&self, head: &Parts) -> refusal::Result<Credentials> {
@@ -154,6 +159,11 @@ impl Site {
         Ok(Credentials {
             certificate,
             addressee,
+            block: Block {
+                step: header(&head.headers, "epoch-step")?.map(Into::into),
+                task: header(&head.headers, "epoch-task")?.map(Into::into),
+                is_unanswered: header(&head.headers, "epoch-unanswered")? == Some("true"),
+            },
             expected_revision: header(&head.headers, "epoch-expected-revision")?.map(Into::into),
             proof: header(&head.headers, "epoch-proof")?.map(|text| Proof {
                 text: text.to_owned(),
@@ -197,6 +207,11 @@ mod tests {
             ("route = [{ path = '/{id}', scope = '{name}' }]", "uses {name}"),
             ("route = [{ scope = 'a', scope_prefix = 'a' }]", "scope_prefix"),
             ("route = [{ scope = 'a', check = { path = '/a?b' } }]", "contains"),
+            ("scope = 'a'\nintent = 'a {digest}'", "Remove {digest} from routes"),
+            ("scope = 'a'\nignored_headers = 'X-Try'", "Remove {digest} from routes"),
+            ("route = [{ path = '/{digest}', scope = 'a', intent = '{ digest }' }]", "Remove {digest}"),
+            ("route = [{ scope = 'a', check = { path = '/a/{digest}' } }]", "Remove {digest}"),
+            ("mcp = true\ntool = [{ name = 'a', scope = 'a', intent = '{digest}' }]", "Remove {digest}"),
         ];
         for (file, cause) in cases {
             let settings = Settings::parse(&format!("upstream = 'http://api.invalid'\n{file}"));

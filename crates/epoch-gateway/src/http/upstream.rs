@@ -32,7 +32,7 @@ use crate::gate::{Failure, Permit};
 use crate::refusal::Refusal;
 
 /// Headers that apply to a single connection (RFC 9110, section 7.6.1).
-pub(crate) const HOP_BY_HOP: &[&str] = &[
+const HOP_BY_HOP: &[&str] = &[
     "connection",
     "expect",
     "http2-settings",

@@ -27,6 +27,7 @@ use super::site::Site;
 use super::upstream::Reply;
 use crate::effect::{Effect, EffectTable, may_be_kept};
 use crate::gate::{Action, Ending, Gate, Permit, Sent};
+use crate::naming::Naming;
 use crate::rule::Rule;
 
 /// The lower bound for the size limit on an idempotent upstream's answer. It applies however small
@@ -47,6 +48,8 @@ pub(super) async fn pass(
     let upstream = Arc::clone(&site.upstream);
     let effects = action.effects.clone();
     let keying = Keying::of(rule, &action);
+    let naming = action.naming;
+    let to_answer = move |passed| answer::passed(passed, naming);
     if action.idempotent_for.is_some() {
         let bytes_max = site.settings.body_bytes_max().max(ANSWER_BYTES_MIN);
         // Nothing is streamed, because a further try may replace this answer.
@@ -59,18 +62,16 @@ pub(super) async fn pass(
         let passed = gate
             .pass_idempotent(action, move |permit| send.clone()(permit))
             .await;
-        return answer::whole(
-            passed.map_or_else(|refusal| answer::refused(&refusal), answer::passed),
-        );
+        return answer::whole(passed.map_or_else(|refusal| answer::refused(&refusal), to_answer));
     }
     let call = |relay| {
         let send = move |permit: Permit| async move {
             keying.apply(request.headers_mut(), &permit);
             let call = permit.call;
             let response = upstream.call(request, Some(permit)).await?;
-            receive(response, call, &effects, relay).await
+            receive(response, call, &effects, naming, relay).await
         };
-        gate.pass(action, send).map_ok(answer::passed)
+        gate.pass(action, send).map_ok(to_answer)
     };
     relay::respond(call, |unsent| unsent).await
 }
@@ -120,11 +121,14 @@ async fn receive(
     response: Response<Reply>,
     call: Uuid,
     effects: &EffectTable,
+    naming: Naming,
     mut relay: Relay,
 ) -> Sent<Answer> {
     let (mut head, mut body) = response.into_parts();
     let effect = effects.of_answer(&head);
     mark_failure(&mut head, effect);
+    // A streamed answer's head leaves before the gate has returned.
+    answer::mark_step(&mut head.headers, naming, effect);
     if effect == Effect::InDoubt {
         answer::set(
             &mut head.headers,

@@ -12,7 +12,7 @@ use super::transport::{Request, Response, Transport};
 use super::{result, task};
 use crate::effect::{Effect, EffectTable, IS_ERROR};
 use crate::gate::{Action, Ending, Failure, Gate, Passed, Permit, Sent};
-use crate::library_ids;
+use crate::naming::Naming;
 use crate::refusal::{Result, excerpt};
 
 /// Returns the caller's response.
@@ -23,16 +23,16 @@ pub(crate) async fn pass<T: Transport>(
     transport: T,
 ) -> Response<T::Rejection> {
     let id = message.id.clone();
-    let intent = action
+    let naming = action
         .as_ref()
-        .ok()
-        .and_then(|action| action.call.as_ref()?.intent.as_ref());
-    let is_counted = intent.is_some_and(|id| library_ids::next_count(id.as_str()).is_some());
+        .map_or(Naming::Declared, |action| action.naming);
     let passed = match action {
         Ok(action) => {
             let effects = action.effects.clone();
-            gate.pass(action, |permit| send(transport, message, effects, permit))
-                .await
+            gate.pass(action, move |permit| {
+                send(transport, message, effects, naming, permit)
+            })
+            .await
         }
         Err(refusal) => {
             let operation = format!("{TOOLS_CALL} {}", message.tool.unwrap_or_default());
@@ -46,20 +46,13 @@ pub(crate) async fn pass<T: Transport>(
             answer: Response::Message(response),
             revision,
             effect,
-        }) => {
-            // Hide the revision of a failed call. The released client libraries number a task's
-            // equal calls, and count every result that has a revision. If they counted the failure,
-            // the call that follows it would get a different number when the task is retried, and
-            // would be sent a second time.
-            let is_hidden = is_counted && effect == Effect::Failed;
-            result::answered(&response, revision.filter(|_| !is_hidden), effect)
-        }
+        }) => result::answered(&response, revision, effect, naming),
         Ok(Passed::Answered { answer, .. }) => return answer,
         Ok(Passed::Replay {
             outcome,
             revision,
             kind,
-        }) => result::replayed(&outcome, revision, kind),
+        }) => result::replayed(&outcome, revision, kind, naming),
         Ok(Passed::Barrier(receipt)) => result::receipt(&receipt),
         Err(refusal) => result::refused(&refusal),
     };
@@ -71,6 +64,7 @@ async fn send<T: Transport>(
     mut transport: T,
     call: Message,
     effects: EffectTable,
+    naming: Naming,
     permit: Permit,
 ) -> Sent<Response<T::Rejection>> {
     let sent = transport.exchange(Request::Call(permit), &call.id, call.bytes.clone());
@@ -90,7 +84,8 @@ async fn send<T: Transport>(
     if let Some(task) = &task {
         // Register the task before the client learns its id and can cancel it.
         let is_cancelled = transport.tasks().follow(task);
-        transport.answer_early(with_id(&response, &call.id)).await;
+        let early = result::started(&response, naming);
+        transport.answer_early(with_id(&early, &call.id)).await;
         let ended = task::follow(&mut transport, &call, task, &is_cancelled).await;
         let lost = || Failure::Lost(format!("its task {} was cancelled or lost", excerpt(task)));
         response = ended.ok_or_else(lost)?;
@@ -169,6 +164,7 @@ mod tests {
                 Canned(response.into()),
                 message,
                 EffectTable::default(),
+                Naming::Missing,
                 permit,
             );
             let (Response::Message(answer), ending) = sending.await.unwrap() else {
@@ -177,12 +173,19 @@ mod tests {
             assert_eq!(ending.effect(), effect, "{response}");
             let expected = Some(text_at(response.as_bytes(), part).unwrap());
             assert_eq!(
-                text_at(&result::answered(&answer, None, effect), part),
+                text_at(
+                    &result::answered(&answer, None, effect, Naming::Missing),
+                    part
+                ),
                 expected
             );
             let replay = match ending {
-                Ending::Done(stored) => result::replayed(&stored, 1, Replay::Named),
-                Ending::Failed(stored) => result::replayed(&stored, 1, Replay::Failure),
+                Ending::Done(stored) => {
+                    result::replayed(&stored, 1, Replay::Done, Naming::Declared)
+                }
+                Ending::Failed(stored) => {
+                    result::replayed(&stored, 1, Replay::Failure, Naming::Declared)
+                }
                 _ => continue,
             };
             assert_eq!(text_at(&replay, part), expected);

@@ -11,7 +11,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::PREFIX;
+use crate::gate::Credentials;
 use crate::json::{self, Object, is_alike};
+use crate::naming::Block;
 use crate::refusal::{Refusal, Result};
 
 pub(super) const TOOLS_CALL: &str = "tools/call";
@@ -67,7 +69,15 @@ impl Message {
         }
         let mut meta = params.object("_meta")?;
         let mut own = BTreeMap::new();
-        for name in ["certificate", "proof", "intent", "expected-revision"] {
+        for name in [
+            "certificate",
+            "proof",
+            "intent",
+            "expected-revision",
+            "step",
+            "task",
+            "unanswered",
+        ] {
             own.extend(
                 meta.text(&format!("{PREFIX}{name}"))?
                     .map(|text| (name, text)),
@@ -88,6 +98,23 @@ impl Message {
             cancels,
             own,
         })
+    }
+
+    /// Returns the `transport`'s credentials, with the message's own in their place.
+    pub(super) fn credentials(&self, transport: Credentials) -> Credentials {
+        let own = |name| self.own.get(name).cloned();
+        let block = Block {
+            step: own("step").or(transport.block.step),
+            task: own("task").or(transport.block.task),
+            is_unanswered: own("unanswered").as_deref() == Some("true")
+                || transport.block.is_unanswered,
+        };
+        Credentials {
+            certificate: own("certificate").or(transport.certificate),
+            expected_revision: own("expected-revision").or(transport.expected_revision),
+            block,
+            ..transport
+        }
     }
 }
 

@@ -1,17 +1,15 @@
-//! Which messages wait for [the barrier before a first read](Gate::admit_read).
+//! Which messages wait for [the barrier before a read](Gate::admit_read).
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::json;
 
-use crate::gate::Gate;
+use crate::gate::{Credentials, Gate};
 use crate::mcp::message::{Message, with_id};
 use crate::mcp::result;
 use crate::refusal::{Refusal, Result};
-use crate::settings::read_text;
 
 /// These requests only describe the server or the connection, and show no data. They always pass,
 /// so that a client can connect and its language model can read a refusal. An unknown method counts
@@ -30,22 +28,21 @@ const SHOW_NO_DATA: [&str; 8] = [
 /// JSON-RPC's code for a valid request that the server cannot serve.
 const INTERNAL_ERROR: i32 = -32603;
 
-/// Succeeds if this unfenced message may be forwarded.
+/// Succeeds if this unfenced message may be forwarded. `credentials` returns those of the
+/// transport.
 pub(super) async fn admit(
     gate: &Arc<Gate>,
     message: &Message,
-    certificate_file: &Path,
+    credentials: impl FnOnce() -> Result<Credentials>,
     wait: Duration,
 ) -> Result<()> {
     let request = message.method.as_deref().filter(|_| !message.id.is_null());
-    if request.is_none_or(|method| SHOW_NO_DATA.contains(&method)) {
+    // A task belongs to a call that has passed, and a successor may be waiting for its end.
+    if request.is_none_or(|method| SHOW_NO_DATA.contains(&method) || method.starts_with("tasks/")) {
         return Ok(());
     }
-    let certificate = match message.own.get("certificate") {
-        Some(own) => own.clone(),
-        None => read_text(certificate_file).map_err(Refusal::uncertified)?,
-    };
-    gate.admit_read(certificate, wait).await
+    gate.admit_read(message.credentials(credentials()?), wait)
+        .await
 }
 
 /// The response to a read that was not admitted. A tool call gets a result with `isError`, and any

@@ -10,6 +10,7 @@ use super::message::text_at;
 use crate::effect::{Effect, IS_ERROR};
 use crate::gate::{FAILED_BEFORE, Replay};
 use crate::json::Object;
+use crate::naming::Naming;
 use crate::refusal::Refusal;
 
 /// The prefix of a stored response, whose JSON follows.
@@ -67,7 +68,26 @@ pub(crate) fn failure_code(response: &[u8]) -> String {
     code.unwrap_or_else(|| "error".to_owned())
 }
 
-pub(super) fn answered(response: &[u8], revision: Option<u64>, effect: Effect) -> Vec<u8> {
+/// The key that tells the caller if the call has used up the name of its step.
+fn step_key(naming: Naming, is_done: bool) -> (&'static str, Value) {
+    let has_used_name = naming == Naming::Step && is_done;
+    ("step", has_used_name.then_some("done").into())
+}
+
+/// The early response that names a call's task. The task has the name of its step, unless it fails.
+pub(super) fn started(response: &[u8], naming: Naming) -> Vec<u8> {
+    match naming {
+        Naming::Step => annotated(response, &[step_key(naming, true)]),
+        Naming::Declared | Naming::Missing => response.to_vec(),
+    }
+}
+
+pub(super) fn answered(
+    response: &[u8],
+    revision: Option<u64>,
+    effect: Effect,
+    naming: Naming,
+) -> Vec<u8> {
     let has_failed = effect == Effect::Failed;
     let keys = [
         ("revision", revision.into()),
@@ -76,6 +96,7 @@ pub(super) fn answered(response: &[u8], revision: Option<u64>, effect: Effect) -
             (effect == Effect::NotDone).then_some(true).into(),
         ),
         ("outcome", has_failed.then_some("failed").into()),
+        step_key(naming, effect == Effect::Done),
     ];
     annotated(response, &keys)
 }
@@ -93,7 +114,7 @@ pub(crate) fn decode(outcome: &[u8]) -> Option<&[u8]> {
     outcome.strip_prefix(MAGIC)
 }
 
-pub(super) fn replayed(outcome: &[u8], revision: u64, kind: Replay) -> Vec<u8> {
+pub(super) fn replayed(outcome: &[u8], revision: u64, kind: Replay, naming: Naming) -> Vec<u8> {
     let stored = decode(outcome);
     let mut keys = vec![("replayed", true.into()), ("revision", revision.into())];
     let mut notice = REPLAY_NOTICE.to_owned();
@@ -106,7 +127,7 @@ pub(super) fn replayed(outcome: &[u8], revision: u64, kind: Replay) -> Vec<u8> {
         without_result = "This call has failed before, but its error is not stored.";
     } else {
         keys.push(("outcome", stored.is_none().then_some("omitted").into()));
-        keys.push(("guessed", (kind == Replay::Guessed).then_some(true).into()));
+        keys.push(step_key(naming, true));
     }
     // The stand-in is marked as an error, because clients check any other result against the tool's
     // output schema.
@@ -163,9 +184,12 @@ pub(super) fn refused(refusal: &Refusal) -> Vec<u8> {
             "an earlier call is still running. Not run. Try the same call again later."
         }
         Reason::NotForwarded => "the tool is unavailable. Not run. Try the same call again later.",
-        Reason::IntentReused => &format!(
-            "this action was called before, with other arguments, on another server or for another account. That call {}. Not run. Do not retry.",
-            refusal.first_call.as_deref().unwrap_or("is done")
+        Reason::IntentReused if let Some(ending) = &refusal.first_call => &format!(
+            "this action was called before, with other arguments, on another server or for another account. That call {ending}. Not run. Do not retry."
+        ),
+        Reason::IntentReused | Reason::IntentRequired => &format!(
+            "Not run. Do not retry; stop. For the developer: {}",
+            refusal.detail
         ),
         Reason::RevisionMismatch => "the data has changed since it was read. Not run.",
         Reason::InvalidArgument | Reason::TooLarge => &format!("{}. Not run.", refusal.detail),

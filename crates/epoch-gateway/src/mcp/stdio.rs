@@ -7,6 +7,7 @@
 //! forwarded call has its outcome or has timed out. A server that is stopped during a call leaves
 //! it in doubt, and that blocks the scope's next holder until an operator resolves it.
 
+mod block;
 mod child;
 mod front;
 mod piped;
@@ -76,6 +77,7 @@ pub(crate) async fn wrap(
         tasks: Arc::default(),
         front,
         run: RunFolder::find(settings.certificate_file.as_deref()),
+        block: run_folder::block(),
     };
     // A closed tracker still accepts tasks. Closing it only makes `wait` return whenever the
     // tracker is empty.

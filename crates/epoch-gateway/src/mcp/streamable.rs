@@ -63,13 +63,9 @@ pub(crate) async fn post(
     if !tools.fences(&message) {
         return pass_unfenced(gate, site, tools, head, message).await;
     }
-    // Leave out these two headers: they belong to the transport, and a call over stdio lacks them.
-    let mut headers = head.headers.clone();
-    headers.remove("accept");
-    headers.remove("content-type");
     let action = site
         .credentials(head)
-        .and_then(|credentials| tools.action(&message, credentials, &headers));
+        .and_then(|credentials| tools.action(&message, credentials));
     let effects = tools.effects(&message);
     let call = |relay| {
         let transport = Streamable {
@@ -95,9 +91,8 @@ async fn pass_unfenced(
     message: Message,
 ) -> hyper::Response<Body> {
     let rule = &site.settings.rule;
-    if let Some(file) = site.certificate_file(head)
-        && let Err(refusal) = read_barrier::admit(gate, &message, file, rule.wait()).await
-    {
+    let credentials = || site.credentials(head);
+    if let Err(refusal) = read_barrier::admit(gate, &message, credentials, rule.wait()).await {
         return whole(typed(JSON, read_barrier::refused(&message, &refusal)));
     }
     metrics::counter!("epoch_gateway_reads_total").increment(1);

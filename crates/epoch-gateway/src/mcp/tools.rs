@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use epoch_core::Reason;
-use hyper::HeaderMap;
 
 use super::message::{Message, TOOLS_CALL};
 use crate::effect::EffectTable;
@@ -90,22 +89,12 @@ impl Tools {
     }
 
     /// Builds the action for a tool call. Credentials in the message itself replace the transport's
-    /// `credentials`. `headers` are the caller's own, if the transport has any.
-    pub(crate) fn action(
-        &self,
-        message: &Message,
-        mut credentials: Credentials,
-        headers: &HeaderMap,
-    ) -> Result<Action> {
+    /// `credentials`.
+    pub(crate) fn action(&self, message: &Message, credentials: Credentials) -> Result<Action> {
         let tool = message.tool.as_deref().unwrap_or_default();
         let operation = format!("{TOOLS_CALL} {tool}");
         let own = |name| message.own.get(name).map(String::as_str);
-        credentials.certificate = own("certificate")
-            .map(Into::into)
-            .or(credentials.certificate);
-        credentials.expected_revision = own("expected-revision")
-            .map(Into::into)
-            .or(credentials.expected_revision);
+        let mut credentials = message.credentials(credentials);
         if let Some(text) = own("proof") {
             credentials.proof = Some(Proof {
                 text: text.into(),
@@ -127,7 +116,6 @@ impl Tools {
             intent: own("intent"),
             operation: &operation,
             content: json::digest(arguments)?,
-            headers,
             summary: excerpt(&operation),
             values: &|name| match name.strip_prefix("arguments.") {
                 Some(path) => json::find(arguments, path),

@@ -61,7 +61,6 @@ fn planted_bugs_are_found() {
         (Bug::InnerErrorAsNotRun, "an action is repeated"),
         (Bug::TaskKeyUnscoped, "an action is lost"),
         (Bug::KeyOutlivesFailure, "an action is lost"),
-        (Bug::HeadersIgnored, "an action is lost"),
     ] {
         bug.plant_on_this_thread();
         let fault = run_calls(run, 1, 3_000).unwrap_err();

@@ -35,6 +35,7 @@ where
     let action = action::of_write(credentials, rule, &head, &content, &Vec::new()).unwrap();
 
     let call = action.call.as_ref().unwrap().id;
+    let naming = action.naming;
     let keying = Keying::of(rule, &action);
     let effects = action.effects.clone();
     let send = async move |permit: Permit| {
@@ -50,6 +51,9 @@ where
         }
         None => gate.pass(action, send).await,
     };
-    let answer = passed.map_or_else(|refusal| answer::refused(&refusal), answer::passed);
+    let answer = passed.map_or_else(
+        |refusal| answer::refused(&refusal),
+        |passed| answer::passed(passed, naming),
+    );
     (call, answer)
 }

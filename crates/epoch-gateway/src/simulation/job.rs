@@ -7,7 +7,8 @@ use uuid::Uuid;
 use crate::http::answer::Answer;
 
 pub(super) const MAIL: &str = "/mail";
-const SCALE: &str = "/scale";
+/// Writes to this path have the name of their step, and their requests recur.
+pub(super) const SCALE: &str = "/scale";
 pub(super) const PAY: &str = "/pay";
 
 pub(super) const ROUTES: &str = "scope_prefix = 'jobs/'
@@ -15,7 +16,7 @@ pub(super) const ROUTES: &str = "scope_prefix = 'jobs/'
     timeout = '2s'
     route = [
         { path = '/mail' },
-        { path = '/scale', intent = '{digest}' },
+        { path = '/scale' },
         { path = '/pay', intent = 'pay {query.value}', idempotent_for = '24h' },
     ]";
 
@@ -38,22 +39,15 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn draw(rng: &mut Rng) -> Self {
         let mut steps = Vec::new();
-        let mut size = 0;
         for number in 0..rng.usize(3..10) {
             let path = [MAIL, SCALE, SCALE, PAY][rng.usize(..4)];
-            let mut step = Step {
+            let step = Step {
                 path,
                 api: 0,
                 party: 0,
                 value: number,
                 is_twin: false,
             };
-            if path == SCALE {
-                // Reuse sizes, but never the same size twice in a row, because the second write
-                // would count as a retry.
-                size = (size + rng.usize(1..3)) % 3;
-                step.value = size;
-            }
             steps.push(step);
             if rng.usize(..6) == 0 {
                 let api = rng.usize(..2);

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use epoch_core::Task;
 use tokio::time::{sleep, timeout};
 
-use super::job::{Attempt, MAIL, Step, Told};
+use super::job::{Attempt, MAIL, SCALE, Step, Told};
 use super::world::World;
 use super::{api, front, issuer};
 use crate::gate::Gate;
@@ -58,14 +59,14 @@ async fn call(world: &World, gate: Arc<Gate>, attempt: Attempt, certificate: &st
         value,
         ..
     } = attempt.step;
-    // Where the route builds the intent id, the caller's key is random, as an SDK's would be.
-    let key = match path {
-        MAIL => format!("mail-{value}"),
-        _ => world.draw(u64::MAX).to_string(),
+    let step = Task::parse(&value.to_string()).unwrap().intent("").unwrap();
+    let (value, name) = match path {
+        MAIL => (value, format!("Idempotency-Key: mail-{value}")),
+        SCALE => (value % 2, format!("Epoch-Step: {}", step.as_str())),
+        // The route builds the intent id, and the caller's key is random, as an SDK's would be.
+        _ => (value, format!("Idempotency-Key: {}", world.draw(u64::MAX))),
     };
-    let headers = format!(
-        "Epoch-Certificate: {certificate}\nIdempotency-Key: {key}\nStripe-Account: {party}"
-    );
+    let headers = format!("Epoch-Certificate: {certificate}\n{name}\nStripe-Account: {party}");
     let head = head(&format!("POST {path}?value={value}"), &headers);
     let serving = world.clone();
     let serve = move |headers: hyper::HeaderMap, permit| {

@@ -58,22 +58,10 @@ BEGIN
     RETURN QUERY SELECT * FROM epoch_guard.finish_call(id, NULL, NULL, NULL, NULL);
 END $$;
 
--- Turns a done intent into a failed one, if its stored outcome is still `outcome`. The scope's revision
--- does not change.
+-- Does nothing. Gateways of version 0.2.0 call this to erase a done intent whose answer their route does
+-- not count as done. They then replay it.
 CREATE FUNCTION epoch_guard.fail_intent(scope text, intent text, outcome bytea, may_have_acted boolean)
-RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET jit = off AS $$
-#variable_conflict use_variable
-DECLARE
-    fence CONSTANT epoch_guard.fence := epoch_guard.lock_ledger(scope);
-    done CONSTANT epoch_guard.intent := epoch_guard.live_intent(scope, intent);
-BEGIN
-    IF done.outcome = outcome THEN
-        DELETE FROM epoch_guard.intent i WHERE i.scope = scope AND i.number = done.number;
-        PERFORM epoch_guard.record_failure(fence, intent, done.payload_sha256,
-            CASE WHEN may_have_acted THEN outcome END);
-    END IF;
-END $$;
+RETURNS void LANGUAGE plpgsql AS 'BEGIN END';
 
 -- Clears an intent's outcome, so that it can be sent again, and logs that as a resolved call with this
 -- `id`. Returns 'now' on success, else 'not_found' or 'still_open'.

@@ -211,8 +211,6 @@ BEGIN
     WHERE (excluded.incarnation, excluded.epoch) > (stored.incarnation, stored.epoch);
     PERFORM epoch_guard.publish_floor_bounds();
 
-    DELETE FROM epoch_guard.call_order WHERE scope = ANY (scopes);
-    DELETE FROM epoch_guard.guess WHERE scope = ANY (scopes);
     -- SKIP LOCKED avoids a deadlock with a gateway, which locks the proof before the fence.
     DELETE FROM epoch_guard.proof WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM epoch_guard.proof WHERE scope = ANY (scopes) FOR UPDATE SKIP LOCKED));

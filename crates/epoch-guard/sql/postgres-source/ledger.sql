@@ -10,8 +10,7 @@
 --
 -- Only roles given to allow_gateway() may use the ledger, because they can confirm a grant and resolve
 -- a call in doubt. The argument `call` is the JSON object that src/postgres/ledger.rs builds. An older
--- gateway may omit the members `addressed`, `stem`, `caller_key`, `headers`, `variant` and
--- `replays_failures`.
+-- gateway may omit the members `addressed` and `replays_failures`.
 
 -- This table holds the open calls, and the calls that were in doubt and have been resolved. If a call's
 -- owner finishes the call, its row is deleted.
@@ -116,25 +115,26 @@ BEGIN
 END $$;
 
 -- The part of begin_call() that needs the owner's rights. Returns NULL if the wait for the fence's lock
--- timed out. Otherwise returns the decision as `begun`, with the final `intent` and its `round`. If
--- `call` has no member `replays_failures` and its intent id is not guessed (derived from the request),
--- returns only the decision.
+-- timed out. Otherwise returns the decision as `begun`, with the intent's `round`. If `call` has no
+-- member `replays_failures`, returns only the decision.
 CREATE FUNCTION epoch_guard.try_begin_call(certificate text, scope text, call jsonb)
 RETURNS jsonb LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
 #variable_conflict use_variable
 DECLARE
-    is_guessed CONSTANT boolean := call ->> 'stem' IS NOT NULL;
-    asked CONSTANT text := call ->> 'intent';
-    intent text := epoch_guard.by_headers(scope, call) ->> 'intent';
+    intent CONSTANT text := call ->> 'intent';
     -- The digest that is recorded under the intent id. It serves only to tell a superseded caller that
-    -- its write took effect. An id that was guessed (derived from the request) cannot prove that, so
-    -- the digest is NULL for such an id.
-    recorded bytea := CASE WHEN NOT is_guessed THEN (epoch_guard.live_intent(scope, intent)).payload_sha256 END;
+    -- its write took effect.
+    recorded bytea := (epoch_guard.live_intent(scope, intent)).payload_sha256;
     locked record;
-    number bigint;
     begun jsonb;
 BEGIN
+    -- A gateway of version 0.2.0 sends `stem` if the id is a hash of the request. Under such an id, a
+    -- new action would get the replay of an equal one.
+    IF call ->> 'stem' IS NOT NULL THEN
+        RETURN epoch_guard.call_refused('INVALID_ARGUMENT', 'the route takes its intent from {digest} '
+            || '(upgrade step "Remove {digest} from routes" in the changelog of 0.3.0)');
+    END IF;
     IF (encode(recorded, 'hex') IN (call ->> 'payload_sha256', call ->> 'addressed')) IS NOT TRUE THEN
         recorded := '';
     END IF;
@@ -143,21 +143,11 @@ BEGIN
     IF locked.raised IS NULL THEN
         RETURN NULL;
     END IF;
-    -- Choose the id again under the fence's lock, because another call may have claimed it meanwhile.
-    call := epoch_guard.by_headers(scope, call);
-    intent := call ->> 'intent';
-    IF is_guessed THEN
-        SELECT o.number, o.intent INTO number, intent FROM epoch_guard.occurrence(locked.fence, call) o;
-    END IF;
     begun := epoch_guard.decide_call(locked.fence, locked.raised, call, intent);
-    IF begun = '"in_flight"' OR begun ? 'replay' THEN
-        PERFORM epoch_guard.record_order(locked.fence, call, number, begun = '"in_flight"');
-        PERFORM epoch_guard.record_headers(scope, asked, intent, call);
-    END IF;
     IF epoch_guard.is_sweep_due() THEN
         PERFORM epoch_guard.request_commit_work();
     END IF;
-    IF is_guessed OR call ? 'replays_failures' THEN
+    IF call ? 'replays_failures' THEN
         RETURN jsonb_build_object('begun', begun, 'intent', intent, 'round', epoch_guard.use_round(scope, intent));
     END IF;
     RETURN begun;

@@ -46,8 +46,6 @@ CREATE SCHEMA epoch_guard;
 -- The ledger, which only gateways use.
 \ir ledger.sql
 \ir failures.sql
-\ir guessed_intents.sql
-\ir guessed_headers.sql
 
 -- Deletion of expired rows and unused scopes.
 \ir forgetting.sql

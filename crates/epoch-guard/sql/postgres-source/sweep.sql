@@ -34,11 +34,9 @@ CREATE VIEW epoch_guard.swept_tables AS
     SELECT t.position, t.target, t.relation, epoch_guard.duration_ms(t.age) AS age_ms
     FROM epoch_guard.config, (SELECT min(after) AS after FROM epoch_guard.forget_rule) shortest, LATERAL (VALUES
         (1, 'intent', 'epoch_guard.intent'::regclass, intent_age),
-        (2, 'guess', 'epoch_guard.guess'::regclass, intent_age),
-        (3, 'guessed_headers', 'epoch_guard.guessed_headers'::regclass, intent_age),
-        (4, 'failure', 'epoch_guard.failure'::regclass, intent_age),
-        (5, 'call', 'epoch_guard.call'::regclass, after),
-        (6, 'fence', 'epoch_guard.fence'::regclass, after)
+        (2, 'failure', 'epoch_guard.failure'::regclass, intent_age),
+        (3, 'call', 'epoch_guard.call'::regclass, after),
+        (4, 'fence', 'epoch_guard.fence'::regclass, after)
     ) t (position, target, relation, age) WHERE t.age IS NOT NULL;
 
 -- Sweeps one batch of each table that is due. Returns whether a pass may be unfinished. lock_timeout
@@ -54,8 +52,8 @@ BEGIN
     IF NOT pg_try_advisory_xact_lock(epoch_guard.mark('sweep')) THEN
         RETURN true;
     END IF;
-    LOCK epoch_guard.intent, epoch_guard.guess, epoch_guard.call, epoch_guard.fence, epoch_guard.call_order,
-        epoch_guard.proof, epoch_guard.guessed_headers, epoch_guard.failure IN ROW EXCLUSIVE MODE NOWAIT;
+    LOCK epoch_guard.intent, epoch_guard.call, epoch_guard.fence, epoch_guard.proof, epoch_guard.failure
+        IN ROW EXCLUSIVE MODE NOWAIT;
     FOR swept IN SELECT * FROM epoch_guard.swept_tables ORDER BY position LOOP
         next_ms := least(next_ms, epoch_guard.continue_pass(swept));
     END LOOP;
@@ -101,15 +99,6 @@ BEGIN
     WHEN 'intent' THEN DELETE FROM epoch_guard.intent WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM epoch_guard.intent
         WHERE epoch_guard.is_in_batch(ctid, page) AND recorded_at <= expired FOR UPDATE SKIP LOCKED));
-    WHEN 'guess' THEN DELETE FROM epoch_guard.guess WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM epoch_guard.guess g WHERE epoch_guard.is_in_batch(ctid, page) AND used_at <= expired
-            AND (epoch_guard.live_intent(scope, intent)).intent IS NULL
-            AND (SELECT true FROM epoch_guard.call c WHERE c.scope = g.scope AND c.resolved IS NULL
-                AND (c.intent = g.intent OR g.intent IS NULL) LIMIT 1) IS NULL FOR UPDATE SKIP LOCKED));
-    WHEN 'guessed_headers' THEN DELETE FROM epoch_guard.guessed_headers WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM epoch_guard.guessed_headers WHERE epoch_guard.is_in_batch(ctid, page)
-            AND used_at <= expired AND (epoch_guard.live_intent(scope, latest)).intent IS NULL
-            AND NOT epoch_guard.has_open_call(scope, latest) FOR UPDATE SKIP LOCKED));
     WHEN 'failure' THEN DELETE FROM epoch_guard.failure WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM epoch_guard.failure WHERE epoch_guard.is_in_batch(ctid, page)
             AND used_at <= expired AND (epoch_guard.live_intent(scope, intent)).intent IS NULL

@@ -37,7 +37,7 @@ END $$;
 CREATE PROCEDURE epoch_guard.refill() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF NOT EXISTS (SELECT FROM epoch_guard.migration) THEN
-        INSERT INTO epoch_guard.migration SELECT step, step <= 6 FROM generate_series(1, 21) step;
+        INSERT INTO epoch_guard.migration SELECT step, step <= 6 FROM generate_series(1, 22) step;
         INSERT INTO epoch_guard.config (database_id, timeline, intents_per_scope)
         VALUES (0, '', epoch_guard.unlimited());
         INSERT INTO epoch_guard.last_reseed DEFAULT VALUES;

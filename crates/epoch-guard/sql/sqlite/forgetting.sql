@@ -54,8 +54,6 @@ CREATE TRIGGER epoch_fence_forgotten AFTER DELETE ON epoch_fence BEGIN
         AND (floor_incarnation, floor_epoch) < (OLD.incarnation, OLD.epoch);
     DELETE FROM epoch_use WHERE scope = OLD.scope;
     DELETE FROM epoch_call WHERE scope = OLD.scope AND resolved IS NOT NULL;
-    DELETE FROM epoch_call_order WHERE scope = OLD.scope;
-    DELETE FROM epoch_guess WHERE scope = OLD.scope;
 END;
 
 CREATE TRIGGER epoch_floor_stays BEFORE DELETE ON epoch_prefix BEGIN

@@ -1,5 +1,5 @@
 -- The ledger in which a gateway records its calls. It has its own version, so that programs that
--- know only the guard's tables can share the file. Its other tables are in calls.sql.
+-- know only the guard's tables can share the file. Its table of calls is in calls.sql.
 
 CREATE TABLE IF NOT EXISTS epoch_ledger (
     only INTEGER PRIMARY KEY CHECK (only = 1),
@@ -41,18 +41,4 @@ CREATE TABLE IF NOT EXISTS epoch_failure (
     check_request TEXT,
     PRIMARY KEY (scope, intent, payload)
 ) STRICT;
-CREATE INDEX IF NOT EXISTS epoch_failure_by_revision ON epoch_failure (scope, acted_revision);
 CREATE INDEX IF NOT EXISTS epoch_failure_by_age ON epoch_failure (failed_at_ms);
-
--- Records the request headers with which a guessed intent id was first used. A row is kept while
--- the latest call with that id is open, or while the intent of that call is stored.
-CREATE TABLE IF NOT EXISTS epoch_guessed_headers (
-    scope TEXT NOT NULL,
-    intent TEXT NOT NULL,
-    headers BLOB NOT NULL,
-    -- The id (this one or a variant) under which the latest call was sent or replayed, and when.
-    latest TEXT NOT NULL,
-    used_at_ms INTEGER NOT NULL,
-    PRIMARY KEY (scope, intent)
-) STRICT;
-CREATE INDEX IF NOT EXISTS epoch_guessed_headers_by_age ON epoch_guessed_headers (used_at_ms);

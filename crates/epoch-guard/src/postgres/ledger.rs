@@ -12,13 +12,12 @@ use super::error::GuardError;
 use super::guard::PostgresGuard;
 use crate::ledger::{
     Begun, CALL_LEASE_MS, Call, CallRecord, EndedIntent, Entry, Failed, Finish, Finished,
-    IntentPast, Matched, Matching, Outcome, RefusalRecord, Reopen, Reopened, Resend, StoredError,
+    IntentPast, Matched, Matching, Outcome, RefusalRecord, Reopen, Reopened, Resend,
 };
 
 #[derive(Deserialize)]
 struct BegunRow {
     begun: Begun,
-    intent: Option<IntentId>,
     #[serde(deserialize_with = "call::hex")]
     outcome: Option<Vec<u8>>,
     round: Option<u64>,
@@ -34,13 +33,11 @@ struct ReopenedRow {
 
 /// Builds the argument `call` of the SQL function `begin_call`.
 fn call_json(call: &Call, matching: &Matching) -> String {
-    let mut fields = json!({
+    let fields = json!({
         "id": call.id,
         "intent": call.intent,
         "payload_sha256": to_hex(&call.payload.0),
         "addressed": to_hex(&matching.stored_digest(call.payload).0),
-        "stem": matching.stem(call),
-        "caller_key": matching.caller_key,
         "replays_failures": matching.replays_failures,
         "expected_revision": call.expected_revision,
         "proof": call.proof.map(|proof| to_hex(&proof.hash)),
@@ -49,10 +46,6 @@ fn call_json(call: &Call, matching: &Matching) -> String {
         "check": call.check,
         "lease_ms": CALL_LEASE_MS,
     });
-    if let (Some(headers), Some(variant)) = (matching.headers, matching.variant(call)) {
-        fields["headers"] = to_hex(&headers.0).into();
-        fields["variant"] = json!({"intent": variant.intent, "stem": matching.stem(&variant)});
-    }
     fields.to_string()
 }
 
@@ -75,8 +68,7 @@ impl PostgresGuard {
     }
 
     /// Like [`begin_call`](Self::begin_call), with a narrower rule for what counts as a retry. Any
-    /// rule other than the default needs the guard's schema at version 16 or later. A rule that
-    /// sets `headers` or `replays_failures` needs version 19 or later.
+    /// rule other than the default needs the guard's schema at version 19 or later.
     pub async fn begin_matching(
         &self,
         connection: &mut impl Connection,
@@ -85,7 +77,6 @@ impl PostgresGuard {
     ) -> Result<Matched, GuardError> {
         let call = entry.call.as_ref().map(|call| call_json(call, matching));
         let mut select = "SELECT begun, begun #>> '{replay,outcome_hex}' AS outcome,
-                coalesce(answer ->> 'intent', $3::jsonb ->> 'intent') AS intent,
                 answer -> 'round' AS round, begun #> '{replay,is_failure}' AS is_failure,
                 begun #>> '{refused,first_outcome_hex}' AS first_outcome
             FROM epoch_guard.begin_call($1, $2, $3::jsonb, $4) answer,
@@ -93,10 +84,8 @@ impl PostgresGuard {
             .to_owned();
         // A guard with an older schema would ignore the rule. Name a function that such a guard
         // lacks, so that the statement fails instead.
-        if matching.headers.is_some() || matching.replays_failures {
+        if matching.addressee.is_some() || matching.replays_failures {
             select += " WHERE 'epoch_guard.fail_call'::regproc IS NOT NULL";
-        } else if matching.addressee.is_some() || matching.is_guessed {
-            select += " WHERE 'epoch_guard.decide_call'::regproc IS NOT NULL";
         }
         let call = SqlCall::new(&self.schema, "begin the call", &select)
             .text(&*entry.token)
@@ -110,7 +99,6 @@ impl PostgresGuard {
                 }
                 Ok(Matched {
                     begun: row.begun,
-                    intent: row.intent,
                     round: row.round.unwrap_or_default(),
                     is_failure: row.is_failure.unwrap_or_default(),
                     first_outcome: row.first_outcome,
@@ -206,7 +194,7 @@ impl PostgresGuard {
     }
 
     /// Ends a call as failed. Returns `None` if the call has already ended. This method,
-    /// `fail_intent`, `reopen_intent` and `ended_intents` need the guard's schema at version 19 or later.
+    /// `reopen_intent` and `ended_intents` need the guard's schema at version 19 or later.
     pub async fn fail_call(
         &self,
         connection: &mut impl Connection,
@@ -217,21 +205,6 @@ impl PostgresGuard {
             .text(&*failed.call.to_string())
             .bytes(failed.outcome.as_deref());
         Ok(call.run(connection).await?.pop())
-    }
-
-    /// Records a done intent as failed. The scope's revision stays.
-    pub async fn fail_intent(
-        &self,
-        connection: &mut impl Connection,
-        error: &StoredError,
-    ) -> Result<(), GuardError> {
-        let select = "SELECT FROM epoch_guard.fail_intent($1, $2, decode($3, 'hex'), $4::boolean)";
-        let call = SqlCall::new(&self.schema, "record the intent as failed", select)
-            .text(error.scope.as_str())
-            .text(error.intent.as_str())
-            .bytes(Some(&error.outcome))
-            .text(&*error.may_have_acted.to_string());
-        call.run::<IgnoredAny>(connection).await.map(drop)
     }
 
     /// Forgets how an intent has ended, so that its next call is admitted. The reopening is

@@ -12,7 +12,7 @@ const DEFAULT_SCHEMA: &str = "epoch_guard";
 const NAME_BYTES_MAX: usize = 63;
 
 /// The last step.
-pub const VERSION: i32 = 21;
+pub const VERSION: i32 = 22;
 /// The schema version (migration step) that writers need. They pass it to the SQL function
 /// `require_version`.
 pub(super) const WRITERS_VERSION: i32 = 6;
@@ -62,6 +62,7 @@ pub const STEPS: &[Step] = steps![
     19 "019_failures.sql",
     20 "020_maintenance.sql",
     21 "021_pins.sql",
+    22 "022_names.sql",
 ];
 
 /// One migration file.
@@ -171,11 +172,11 @@ mod tests {
 
     #[test]
     fn the_released_steps_never_change() {
-        let released: String = STEPS[..18].iter().map(|step| step.file).collect();
+        let released: String = STEPS[..21].iter().map(|step| step.file).collect();
         let digest = epoch_core::PayloadDigest::of(released.as_bytes()).0;
         assert_eq!(
             digest.map(|byte| format!("{byte:02x}")).concat(),
-            "d78e262b3133b310740d9c8082422d3c5cfdc8be0836f4b7c0d1f05bf33639f4"
+            "eeca2dbb7dbb01919d908ac95f0f8a3459923e84497156f2c7ddebd44faef9c1"
         );
     }
 

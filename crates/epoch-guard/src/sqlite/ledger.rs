@@ -4,16 +4,13 @@
 //! commit is flushed to the disk. Without the lock, two processes could each find no open call and
 //! admit one. Without the flush, a power loss could erase a call that was sent.
 //!
-//! `begin.rs` decides on a call, with `cutoff.rs` for restored files, and `guess.rs` and
-//! `headers.rs` for guessed intents. `finish.rs` renews and ends it. `failure.rs` keeps the calls
-//! that have failed, and reopens intents.
+//! `begin.rs` decides on a call, with `cutoff.rs` for restored files. `finish.rs` renews and ends
+//! it. `failure.rs` keeps the calls that have failed, and reopens intents.
 
 mod begin;
 mod cutoff;
 mod failure;
 mod finish;
-mod guess;
-mod headers;
 
 use std::path::Path;
 use std::time::Duration;
@@ -34,7 +31,16 @@ const TABLES: &str = concat!(
     include_str!("../../sql/sqlite/calls.sql"),
 );
 /// A query that finds the newest table of [`TABLES`].
-const HAS_TABLES: &str = "SELECT 1 FROM main.sqlite_schema WHERE name = 'epoch_guessed_headers'";
+const HAS_TABLES: &str = "SELECT 1 FROM main.sqlite_schema WHERE name = 'epoch_failure'";
+/// A gateway of version 0.2.0 may share the file. On a route with `{digest}`, it tells a retry from
+/// a new action by its own record of the order of all calls. That record lacks this version's
+/// calls, so it would replay a new action. This trigger makes it refuse such calls instead.
+const END_GUESSES: &str = "CREATE TRIGGER epoch_guess_ends BEFORE INSERT ON epoch_guess BEGIN
+    SELECT RAISE(ABORT, 'epoch guard: a newer gateway shares this ledger (upgrade step \
+    \"Remove {digest} from routes\" in the changelog of 0.3.0)'); END";
+/// A query that finds a row unless the file needs [`END_GUESSES`].
+const HAS_NO_GUESSES: &str = "SELECT 1 WHERE 1 <>
+    (SELECT count(*) FROM main.sqlite_schema WHERE name IN ('epoch_guess', 'epoch_guess_ends'))";
 /// A batch runs one extra sweep for every `ENTRIES_PER_SWEEP` requests. One sweep can delete four
 /// times that many intents and scopes, so a backlog shrinks even if every batch is full.
 const ENTRIES_PER_SWEEP: u64 = 16;
@@ -122,6 +128,9 @@ impl SqliteLedger {
             let created = transaction.execute_batch(TABLES);
             created.map_err(GuardError::at("create the tables"))?;
         }
+        if writes {
+            schema::add(&transaction, HAS_NO_GUESSES, END_GUESSES)?;
+        }
         let now_ms = clock();
         self.cutoff.observe(commits(&transaction)?, now_ms);
         Ok(LedgerBatch {
@@ -163,7 +172,6 @@ impl LedgerBatch<'_> {
             for _ in 0..=self.entries / ENTRIES_PER_SWEEP {
                 retention::sweep(&self.transaction, self.now_ms)?;
                 self.sweep_failures()?;
-                self.sweep_headers()?;
             }
             let sql = "UPDATE main.epoch_ledger SET commits = commits + 1";
             execute(&self.transaction, "count the commit", sql, [])?;

@@ -10,10 +10,9 @@ use super::answer::{Call as _, IN_FLIGHT, REUSED};
 use super::process::Gateway;
 use super::site::{BY_PATH, Site};
 
-const ROUTES: &str = "ignored_headers = 'X-Status'
-route = [
-    { path = '/guessed/{id}', scope = 'guessed/{id}', intent = '{digest}' },
-    { path = '/as-before', scope = 'as-before', done = 'failed' },
+const ROUTES: &str = "route = [
+    { path = '/listed/done', scope = 'listed', done = [303, 400] },
+    { path = '/listed/failed', scope = 'listed', failed = [303, 429] },
 ]";
 
 on_both_ledgers!(an_error_does_not_use_an_intent_up);
@@ -21,18 +20,17 @@ async fn an_error_does_not_use_an_intent_up(mut site: Site) -> Result<()> {
     let gateway = &site.gateway(&format!("{BY_PATH}{ROUTES}")).await?;
     only_an_equal_request_gets_the_error_again(&site, gateway).await?;
     other_content_waits_for_the_first_call(&site, gateway).await?;
-    a_guess_is_forwarded_after_an_error(&site, gateway).await?;
-    making_up_for_an_error_repeats_no_later_success(&site, gateway).await?;
-    a_header_makes_another_guess(&site, gateway).await?;
+    a_redirect_to_a_result_is_never_corrected(&site, gateway).await?;
+    what_a_route_lists_wins(&site, gateway).await?;
+    a_generated_id_is_free_after_a_failure(&site, gateway).await?;
     an_operator_reopens_any_intent(&site, gateway).await?;
-    an_error_that_is_stored_as_done_is_corrected(&site, gateway).await?;
     site.unharmed()
 }
 
 async fn only_an_equal_request_gets_the_error_again(site: &Site, gateway: &Gateway) -> Result<()> {
     let old = site.grant("named").await?;
     let mut errors = Vec::new();
-    for status in [302, 400, 409] {
+    for status in [400, 402, 409] {
         let write = gateway.write(&old, "mail").body(status.to_string());
         let error = write.header("x-status", status).answer().await?.is(status);
         assert_eq!(error.header("epoch-outcome"), Some("failed"));
@@ -85,69 +83,91 @@ async fn other_content_waits_for_the_first_call(site: &Site, gateway: &Gateway) 
     Ok(())
 }
 
-async fn a_guess_is_forwarded_after_an_error(site: &Site, gateway: &Gateway) -> Result<()> {
-    let old = site.grant("guessed/errors").await?;
-    let write = |grant, body: &'static str, status: u16| {
-        gateway
-            .post_as(grant, "guessed/errors")
-            .body(body)
-            .header("x-status", status)
-            .answer()
-    };
-    write(&old, "A", 409).await?.is(409);
-    let first = write(&old, "A", 200).await?.is(200);
-    // Write B fails, but may still have changed what write A set. So repeating A is forwarded
-    // again, not replayed.
-    write(&old, "B", 400).await?.is(400);
-    let second = write(&old, "A", 200).await?.is(200);
-
-    let new = site.successor(&old).await?;
-    let replay = write(&new, "A", 200).await?.replays(200, &first.text);
-    assert_eq!(replay.header("epoch-guessed"), Some("true"));
-    write(&new, "B", 400).await?.is(400);
-    write(&new, "A", 200).await?.replays(200, &second.text);
-    Ok(())
-}
-
-async fn making_up_for_an_error_repeats_no_later_success(
-    site: &Site,
-    gateway: &Gateway,
-) -> Result<()> {
-    let old = site.grant("guessed/batch").await?;
-    let write = |grant, body: &'static str| gateway.post_as(grant, "guessed/batch").body(body);
-    write(&old, "A")
-        .header("x-status", 409)
-        .answer()
-        .await?
-        .is(409);
-    let sent = write(&old, "B").answer().await?.is(200);
-    let new = site.successor(&old).await?;
-    write(&new, "A").answer().await?.is(200);
-    write(&new, "B").answer().await?.replays(200, &sent.text);
-    for body in ["new", "B"] {
-        write(&new, body).answer().await?.is(200);
+async fn a_redirect_to_a_result_is_never_corrected(site: &Site, gateway: &Gateway) -> Result<()> {
+    for status in [300, 302, 303] {
+        let old = site.grant(&format!("order/{status}")).await?;
+        let order = gateway.write(&old, "order").header("x-status", status);
+        let placed = order.answer().await?.is(status);
+        let new = site.successor(&old).await?;
+        let retry = || gateway.write(&new, "order");
+        retry().answer().await?.replays(status, &placed.text);
+        let refusal = retry().body("later").answer().await?.refuses(REUSED);
+        assert!(refusal.text.contains("no proof of success"), "{refusal:?}");
+        assert_eq!(site.upstream.count(&old.scope), 1);
+    }
+    // These redirects say that the request must go elsewhere.
+    let grant = site.grant("moved").await?;
+    for status in [301, 307, 308, 200] {
+        let order = gateway.write(&grant, "order").header("x-status", status);
+        order.answer().await?.is(status);
     }
     Ok(())
 }
 
-async fn a_header_makes_another_guess(site: &Site, gateway: &Gateway) -> Result<()> {
-    let by_library = format!("task:{}:post:{}:1", "a".repeat(32), "b".repeat(16));
-    for (scope, key) in [("guessed/headers", "unused"), ("by-library", &*by_library)] {
+async fn what_a_route_lists_wins(site: &Site, gateway: &Gateway) -> Result<()> {
+    let grant = site.grant("listed").await?;
+    let write = |path, intent: &str| {
+        gateway
+            .post_as(&grant, path)
+            .header("idempotency-key", intent)
+    };
+    let caller = write("listed/failed", "limited")
+        .header("x-hold", 1)
+        .start();
+    let answer =
+        "HTTP/1.1 429 Wait\r\nRetry-After: 1\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+    site.upstream
+        .held("listed/failed")
+        .await?
+        .write(answer)
+        .await?;
+    caller.await??.is(429);
+    write("listed/failed", "limited")
+        .answer()
+        .await?
+        .replays_failure(429);
+
+    for status in [303, 400] {
+        let intent = &status.to_string();
+        let first = write("listed/done", intent).header("x-status", status);
+        let first = first.answer().await?.is(status);
+        for other_route in ["listed", "listed/failed"] {
+            write(other_route, intent).answer().await?.refuses(REUSED);
+        }
+        write("listed/done", intent)
+            .answer()
+            .await?
+            .replays(status, &first.text);
+    }
+    Ok(())
+}
+
+/// The packages of version 0.2.0 give a failed call's id to the next equal call.
+async fn a_generated_id_is_free_after_a_failure(site: &Site, gateway: &Gateway) -> Result<()> {
+    let of_task = format!("task:{}:post:{}:1", "a".repeat(32), "b".repeat(16));
+    for (scope, id) in [
+        ("of-task", of_task),
+        ("random", format!("guess:{}", "c".repeat(32))),
+    ] {
         let old = site.grant(scope).await?;
-        let upload = |grant, name: &str| {
-            let write = gateway
-                .write(grant, key)
-                .header("content-disposition", name);
-            write
-                .header("traceparent", uuid::Uuid::new_v4().to_string())
-                .answer()
-        };
-        let one = upload(&old, "a.csv").await?.is(200);
-        let other = upload(&old, "b.csv").await?.is(200);
-        upload(&old, "b.csv").await?.replays(200, &other.text);
+        gateway
+            .write(&old, &id)
+            .header("x-status", 409)
+            .answer()
+            .await?
+            .is(409);
+        let sent = gateway
+            .write(&old, &id)
+            .header("x-status", 303)
+            .answer()
+            .await?
+            .is(303);
         let new = site.successor(&old).await?;
-        upload(&new, "b.csv").await?.replays(200, &other.text);
-        upload(&new, "a.csv").await?.replays(200, &one.text);
+        gateway
+            .write(&new, &id)
+            .answer()
+            .await?
+            .replays(303, &sent.text);
     }
     Ok(())
 }
@@ -185,52 +205,6 @@ async fn an_operator_reopens_any_intent(site: &Site, gateway: &Gateway) -> Resul
         );
         let again = write().answer().await?.is(200);
         write().answer().await?.replays(200, &again.text);
-    }
-    Ok(())
-}
-
-/// A gateway of format 4 stored a call that ended in an error as done. The test imitates that with
-/// the setting `done = 'failed'`.
-async fn an_error_that_is_stored_as_done_is_corrected(site: &Site, old: &Gateway) -> Result<()> {
-    let grant = site.grant("as-before").await?;
-    for intent in ["repeated", "corrected"] {
-        let write = || old.write(&grant, intent);
-        let error = write().header("x-status", 400).answer().await?.is(400);
-        let replay = write().answer().await?.replays(400, &error.text);
-        assert_eq!(replay.header("epoch-outcome"), None);
-        let refusal = write().body("right").answer().await?.refuses(REUSED);
-        assert!(refusal.text.contains("ended with 400"), "{refusal:?}");
-    }
-    // A client library of that time put a counter in its intent ids, and counted errors too. So an
-    // SDK's retry after an error had the next id.
-    let counted = |step, n| format!("task:{}:post:{step:016}:{n}", "a".repeat(32));
-    for (step, n, status) in [(1, 1, 409), (1, 2, 200), (2, 1, 409)] {
-        let write = old.write(&grant, &counted(step, n));
-        write.header("x-status", status).answer().await?.is(status);
-    }
-    let new = site
-        .gateway(&format!("{BY_PATH}ignored_headers = 'X-Status'"))
-        .await?;
-    for (step, n, status, is_replay) in [(1, 1, 409, true), (1, 2, 200, true), (2, 1, 200, false)] {
-        let answer = new.write(&grant, &counted(step, n)).answer().await?;
-        assert_eq!(
-            (
-                answer.status,
-                answer.header("idempotent-replayed").is_some()
-            ),
-            (status, is_replay)
-        );
-    }
-    new.write(&grant, "repeated")
-        .answer()
-        .await?
-        .replays_failure(400);
-    for intent in ["repeated", "corrected"] {
-        new.write(&grant, intent)
-            .body("right")
-            .answer()
-            .await?
-            .is(200);
     }
     Ok(())
 }

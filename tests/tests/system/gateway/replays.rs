@@ -1,7 +1,6 @@
 //! This file tests when a gateway replays a stored answer.
 
 use anyhow::Result;
-use epoch_tests::grants::JsonGrant;
 
 use super::answer::{Call as _, IN_DOUBT, REUSED, SUPERSEDED};
 use super::process::Gateway;
@@ -12,11 +11,6 @@ on_both_ledgers!(only_a_retry_is_replayed);
 async fn only_a_retry_is_replayed(mut site: Site) -> Result<()> {
     a_replay_needs_the_same_upstream_and_party(&site).await?;
     settings_name_the_upstream_and_the_party(&site).await?;
-    let guessing = site
-        .gateway(&format!("{BY_PATH}intent = '{{digest}}'"))
-        .await?;
-    another_write_ends_a_guess(&site, &guessing).await?;
-    a_guess_survives_a_refused_write_or_with_its_key(&site, &guessing).await?;
     site.unharmed()
 }
 
@@ -98,88 +92,5 @@ async fn settings_name_the_upstream_and_the_party(site: &Site) -> Result<()> {
         .answer()
         .await?
         .refuses(REUSED);
-    Ok(())
-}
-
-/// Writes each letter. Returns the letters, with the replayed ones in lower case.
-async fn write_letters(gateway: &Gateway, grant: &JsonGrant, letters: &str) -> Result<String> {
-    let mut told = String::new();
-    for letter in letters.to_uppercase().chars() {
-        let answer = gateway
-            .post_as(grant, &grant.scope)
-            .body(letter.to_string())
-            .answer()
-            .await?;
-        assert_eq!(answer.status, 200, "{answer:?}");
-        let is_replay = answer.header("idempotent-replayed").is_some();
-        told.push(if is_replay {
-            letter.to_ascii_lowercase()
-        } else {
-            letter
-        });
-    }
-    Ok(told)
-}
-
-async fn another_write_ends_a_guess(site: &Site, gateway: &Gateway) -> Result<()> {
-    // Each pattern is the expected result of `write_letters`. A dash stands for a handover.
-    for scope in [
-        "AaBAa",
-        "A-B-A",
-        "A-BA",
-        "AB-abA",
-        "ABA-aba-abaB",
-        "AB-ba",
-        "AB-a-abC-abc",
-    ] {
-        let mut grant = site.grant(scope).await?;
-        for letters in scope.split('-') {
-            assert_eq!(
-                write_letters(gateway, &grant, letters).await?,
-                letters,
-                "{scope}"
-            );
-            grant = site.successor(&grant).await?;
-        }
-        let mut sent = site.upstream.requests();
-        sent.retain(|request| &request.target()[1..] == scope);
-        let bodies: String = sent.iter().map(|request| &*request.body).collect();
-        assert_eq!(
-            bodies,
-            scope.matches(char::is_uppercase).collect::<String>()
-        );
-        // Each forwarded write needs its own key. Otherwise an upstream that honours keys would
-        // drop the second A.
-        let keys: std::collections::BTreeSet<_> = sent
-            .iter()
-            .map(|request| request.header("idempotency-key"))
-            .collect();
-        assert_eq!(keys.len(), sent.len());
-    }
-    Ok(())
-}
-
-async fn a_guess_survives_a_refused_write_or_with_its_key(
-    site: &Site,
-    gateway: &Gateway,
-) -> Result<()> {
-    let grant = site.grant("refused").await?;
-    write_letters(gateway, &grant, "A").await?;
-    gateway
-        .write(&grant, "B")
-        .header("x-status", 429)
-        .answer()
-        .await?
-        .is(429);
-    assert_eq!(write_letters(gateway, &grant, "A").await?, "a");
-
-    let grant = site.grant("keyed").await?;
-    let first = gateway.write(&grant, "A").answer().await?.is(200);
-    gateway.write(&grant, "B").answer().await?.is(200);
-    gateway
-        .write(&grant, "A")
-        .answer()
-        .await?
-        .replays(200, &first.text);
     Ok(())
 }

@@ -45,10 +45,10 @@ async fn a_stored_ledger_replays_its_answers_and_resolves_its_doubt() -> Result<
         assert_eq!(replay.header("etag"), etag);
     }
 
-    let tools = site
-        .gateway("mcp = true\nscope = 'tool'\nintent = '{tool} {digest}'")
-        .await?;
-    let params = json!({"name": "send", "arguments": mail});
+    let tools = site.gateway("mcp = true\nscope = 'tool'").await?;
+    let listed = site.list("intents tool").await?;
+    let meta = json!({"epochd/intent": listed[0]["intent"]});
+    let params = json!({"name": "send", "arguments": mail, "_meta": meta});
     let call = json!({"jsonrpc": "2.0", "id": 2, "method": "tools/call", "params": params});
     let replay = tools
         .post_as(&site.grant("tool").await?, "mcp")
@@ -73,7 +73,6 @@ async fn a_job_that_is_retried_across_the_upgrade_from_format_4_has_one_effect()
     const CHARGE: &str = "task:0123456789abcdef0123456789abcdef:charge";
     const SETTINGS: &str = "upstream_name = 'api'
         route = [
-            { path = '/guessed/{id}', scope = 'guessed/{id}', intent = '{digest}' },
             { path = '/charge', scope = 'charge', idempotent_for = '24h' },
         ]";
     let mut site = Site::sqlite().await?;
@@ -88,21 +87,20 @@ async fn a_job_that_is_retried_across_the_upgrade_from_format_4_has_one_effect()
         write.header("content-disposition", "a").answer()
     };
 
-    for scope in ["sent", "guessed/sent"] {
-        retry(&site.grant(scope).await?, "1")
-            .await?
-            .replays(201, "old");
-    }
+    retry(&site.grant("sent").await?, "1")
+        .await?
+        .replays(201, "old");
+    // That format stored an error as done. It is replayed until an operator reopens it.
     let grant = site.grant("error").await?;
-    assert_eq!(retry(&grant, "1").await?.replays_failure(400).text, "old");
+    retry(&grant, "1").await?.replays(400, "old");
     assert!(site.upstream.requests().is_empty());
+    site.run("reopen error 1 --note corrected")
+        .await?
+        .exits(0, &[])?;
     gateway
         .write(&grant, "1")
         .body("right")
         .answer()
-        .await?
-        .is(200);
-    retry(&site.grant("guessed/error").await?, "1")
         .await?
         .is(200);
 

@@ -2,6 +2,7 @@
 //! the agent's first read and its last call.
 
 mod harness;
+mod unnamed;
 
 use anyhow::Result;
 use epoch_tests::{agent, eventually, procfs};
@@ -29,7 +30,7 @@ async fn the_first_read_of_each_grant_raises_the_fence() -> Result<()> {
         site.put("new", &grant.certificate)?;
         new.round_trip(&read).await?;
         assert_eq!(reason(&old.ask(&tool("late")).await?), "EPOCH_SUPERSEDED");
-        old.round_trip(&read).await?;
+        assert_eq!(reason(&old.ask(&read).await?), "EPOCH_SUPERSEDED");
     }
     site.unharmed()
 }

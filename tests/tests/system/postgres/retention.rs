@@ -27,8 +27,6 @@ const SETUP: &str = "SET search_path = epoch_guard, public;
     CREATE PROCEDURE public.pass(span interval) LANGUAGE sql AS $$
         UPDATE fence SET admitted_in = admitted_in - duration_ms(span), raised_at = raised_at - span;
         UPDATE intent SET recorded_at = recorded_at - span;
-        UPDATE guess SET used_at = used_at - span;
-        UPDATE guessed_headers SET used_at = used_at - span;
         UPDATE failure SET used_at = used_at - span, failed_at = failed_at - span;
         UPDATE call SET resolved_at = resolved_at - span;
         UPDATE sweep_pass SET began_ms = began_ms - duration_ms(span);
@@ -142,13 +140,13 @@ fn bystander() -> String {
     admit("bystander", epoch_now())
 }
 
-/// Builds SQL that confirms the grant, and begins the call `md5(scope)` with a guessed intent. The
+/// Builds SQL that confirms the grant, and begins the call `md5(scope)` with the intent `call`. The
 /// SQL returns whether the call is to be sent.
 fn begin_call(scope: &str, epoch: u64) -> String {
     let grant = format!("'{}', '{scope}'", certificate(scope, epoch));
     format!(
         "SELECT epoch_guard.begin_call({grant}, jsonb_build_object('id', md5('{scope}'), 'intent', 'call',
-            'stem', 'stem', 'payload_sha256', repeat('0', 64), 'summary', '', 'lease_ms', 600000),
+            'replays_failures', true, 'payload_sha256', repeat('0', 64), 'summary', '', 'lease_ms', 600000),
             epoch_guard.confirm_grant({grant}, NULL) #>> '{{unconfirmed,challenge}}') ->> 'begun' = 'in_flight';"
     )
 }

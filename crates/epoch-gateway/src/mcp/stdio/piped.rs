@@ -4,13 +4,13 @@
 //! the front and the grant of `epochctl run` are still there.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use serde_json::Value;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
+use super::block::Progress;
 use super::front::Front;
 use super::pipes::Pipes;
 use super::run_folder::RunFolder;
@@ -26,17 +26,14 @@ pub(super) struct Piped {
     pub(super) early: mpsc::Sender<Bytes>,
     pub(super) front: Front,
     pub(super) run: Option<RunFolder>,
-    /// Cancelled once the client no longer waits for the call.
-    pub(super) wait_ended: CancellationToken,
-    /// Set once the gate has given the call its permit.
-    pub(super) is_admitted: Arc<AtomicBool>,
+    pub(super) progress: Arc<Progress>,
 }
 
 impl Piped {
     /// Fails if the call is no longer wanted. The wrapper outlives its client and its grant only
     /// for calls that it has already forwarded.
     fn check_wanted(&self) -> Result<(), Failure> {
-        let cause = if self.wait_ended.is_cancelled() {
+        let cause = if self.progress.wait_ended.is_cancelled() {
             "the client has cancelled the call"
         } else if !self.front.is_alive() {
             "the wrapper was told to end"
@@ -62,7 +59,7 @@ impl Transport for Piped {
             Request::Call(permit) => {
                 // Set the flag before checking for cancellation. In this order, a cancellation
                 // either stops the call or waits for its outcome.
-                self.is_admitted.store(true, Ordering::SeqCst);
+                self.progress.is_admitted.store(true, Ordering::SeqCst);
                 self.check_wanted()?;
                 Some(permit)
             }

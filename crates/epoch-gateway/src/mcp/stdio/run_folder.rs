@@ -12,10 +12,22 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use uuid::Uuid;
 
 use crate::clock::uptime;
+use crate::naming::Block;
+use crate::settings::variable;
 
 /// The first word in the lease file and in each call's file. It is followed by a deadline on the
 /// boot clock.
 const FORMAT: &str = "epoch-lease-1";
+
+/// The task or step under which `epochctl run` has started its command.
+pub(super) fn block() -> Block {
+    let task = variable("EPOCH_TASK_INTENT");
+    Block {
+        step: task.clone().filter(|_| variable("EPOCH_STEP").is_some()),
+        task,
+        is_unanswered: false,
+    }
+}
 
 #[derive(Clone)]
 pub(super) struct RunFolder {

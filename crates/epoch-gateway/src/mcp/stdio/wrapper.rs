@@ -5,18 +5,16 @@
 //! but would send no result. A call that was sent stays announced to `epochctl run` until the gate
 //! has returned. Otherwise `run` could kill the wrapper, and leave the call in doubt.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use hyper::HeaderMap;
 use tokio::io::BufReader;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::LOG_TARGET;
+use super::block::{Calls, Progress};
 use super::front::Front;
 use super::piped::Piped;
 use super::pipes::{Pipes, read_line};
@@ -28,6 +26,7 @@ use crate::mcp::message::Message;
 use crate::mcp::tools::Tools;
 use crate::mcp::transport::Response;
 use crate::mcp::{call, read_barrier, result};
+use crate::naming::Block;
 use crate::refusal::{self, Refusal};
 use crate::settings::{Settings, read_text};
 
@@ -45,6 +44,8 @@ pub(super) struct Wrapper<'a> {
     pub(super) tasks: Arc<Tasks>,
     pub(super) front: Front,
     pub(super) run: Option<RunFolder>,
+    /// The block of the calls that use the certificate file.
+    pub(super) block: Block,
 }
 
 impl Wrapper<'_> {
@@ -52,9 +53,8 @@ impl Wrapper<'_> {
     pub(super) async fn serve(&self) {
         let bytes_max = self.settings.body_bytes_max();
         let mut input = BufReader::new(tokio::io::stdin());
-        let mut running = BTreeMap::<String, CancellationToken>::new();
+        let mut calls = Calls::default();
         while let Some(line) = read_line(&mut input, bytes_max).await {
-            running.retain(|_, call| !call.is_cancelled());
             let parsed = match line.len() > bytes_max {
                 true => Err(Refusal::too_large(bytes_max)),
                 false => Message::parse(&line),
@@ -67,17 +67,11 @@ impl Wrapper<'_> {
                         .to_client(result::malformed(&line, &refusal).as_bytes())
                         .await;
                 }
-                Ok(message) if self.tools.fences(&message) => {
-                    let id = message.id.to_string();
-                    let wait_ended = self.start(message);
-                    running.insert(id, wait_ended);
-                }
-                Ok(message) => match message.cancels.as_ref().and_then(|id| running.get(id)) {
-                    // Do not forward the cancellation: the tool could still act, but no result
-                    // would come.
-                    Some(call) => call.cancel(),
-                    None => self.pass_unfenced(&message).await,
-                },
+                Ok(message) if self.tools.fences(&message) => self.start(message, &mut calls),
+                // Do not forward the cancellation of a fenced call: the tool could still act, but
+                // no result would come.
+                Ok(message) if message.cancels.as_ref().is_some_and(|id| calls.cancel(id)) => {}
+                Ok(message) => self.pass_unfenced(&message).await,
             }
         }
         self.calls.wait().await;
@@ -87,9 +81,8 @@ impl Wrapper<'_> {
     /// wait too, so that the server gets all messages in order.
     async fn pass_unfenced(&self, message: &Message) {
         let wait = self.settings.rule.wait();
-        if let Some(file) = &self.settings.certificate_file
-            && let Err(refusal) = read_barrier::admit(&self.gate, message, file, wait).await
-        {
+        let credentials = || self.credentials(message);
+        if let Err(refusal) = read_barrier::admit(&self.gate, message, credentials, wait).await {
             let response = read_barrier::refused(message, &refusal);
             return self.pipes.to_client(&response).await;
         }
@@ -102,23 +95,24 @@ impl Wrapper<'_> {
         drop(self.pipes.to_server(&forwarded, None).await);
     }
 
-    /// Starts a fenced call in a task. The token is cancelled once the client no longer waits for
-    /// it: because it has its response, or has cancelled the call.
-    fn start(&self, message: Message) -> CancellationToken {
+    /// Starts a fenced call in a task.
+    fn start(&self, message: Message, calls: &mut Calls) {
         let (early, mut answered) = mpsc::channel(1);
         let pipes = Arc::clone(&self.pipes);
-        let wait_ended = CancellationToken::new();
-        let is_admitted = Arc::new(AtomicBool::new(false));
+        let progress = Arc::<Progress>::default();
         let transport = Piped {
             pipes: Arc::clone(&pipes),
             tasks: Arc::clone(&self.tasks),
             early,
             front: self.front,
             run: self.run.clone(),
-            wait_ended: wait_ended.clone(),
-            is_admitted: Arc::clone(&is_admitted),
+            progress: Arc::clone(&progress),
         };
-        let action = self.action(&message);
+        let credentials = self.credentials(&message);
+        let action = credentials.and_then(|credentials| self.tools.action(&message, credentials));
+        // A library that sends its own certificate keeps track of its own blocks.
+        let is_tracked = !message.own.contains_key("certificate");
+        let action = calls.begin(message.id.to_string(), action, is_tracked, &progress);
         // Announce the call before the ledger records it. From then until its outcome is stored, a
         // kill would leave a doubt.
         let announcement = action
@@ -126,27 +120,26 @@ impl Wrapper<'_> {
             .ok()
             .and_then(|action| self.announce(action));
         let passing = call::pass(self.gate.clone(), action, message, transport);
-        let token = wait_ended.clone();
         self.calls.spawn(async move {
             let mut passing = Box::pin(passing);
             let (response, is_recorded) = tokio::select! {
                 biased;
-                () = wait_ended.cancelled() => (None, false),
+                () = progress.wait_ended.cancelled() => (None, false),
                 Some(response) = answered.recv() => (Some(response), false),
                 Response::Message(response) = &mut passing => (Some(response), true),
             };
-            wait_ended.cancel();
+            progress.wait_ended.cancel();
             if let Some(response) = response {
+                progress.record_response(&response);
                 pipes.to_client(&response).await;
             }
             // The token was cancelled before this load, and `Piped` stores the flag before it reads
             // the token. So if the flag is not set here, the call will not be sent.
-            if !is_recorded && is_admitted.load(Ordering::SeqCst) {
+            if !is_recorded && progress.is_admitted.load(Ordering::SeqCst) {
                 passing.await;
             }
             drop(announcement);
         });
-        token
     }
 
     /// If this wrapper runs under `epochctl run`, asks `run` not to kill the wrapper during the
@@ -167,21 +160,19 @@ impl Wrapper<'_> {
         announced.ok()
     }
 
-    fn action(&self, message: &Message) -> refusal::Result<Action> {
-        let file = self.settings.certificate_file.as_deref();
-        let file = file.filter(|_| !message.own.contains_key("certificate"));
-        let certificate = file
-            .map(read_text)
-            .transpose()
-            .map_err(Refusal::uncertified)?;
-        self.tools.action(
-            message,
-            Credentials {
-                certificate,
-                addressee: self.addressee,
-                ..Credentials::default()
-            },
-            &HeaderMap::new(),
-        )
+    /// The credentials that the wrapper lends to a message. A message with a certificate of its own
+    /// belongs to another block.
+    fn credentials(&self, message: &Message) -> refusal::Result<Credentials> {
+        let mut credentials = Credentials {
+            addressee: self.addressee,
+            ..Credentials::default()
+        };
+        if let Some(file) = &self.settings.certificate_file
+            && !message.own.contains_key("certificate")
+        {
+            credentials.certificate = Some(read_text(file).map_err(Refusal::uncertified)?);
+            credentials.block = self.block.clone();
+        }
+        Ok(credentials)
     }
 }

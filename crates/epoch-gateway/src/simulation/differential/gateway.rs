@@ -31,17 +31,12 @@ const ROUTES: &str = "upstream = 'http://api.invalid'
     wait = '0s'
     route = [
         { path = '/Resent/Route', idempotent_for = '1h', intent = 'step {query.step}' },
-        { path = '/Resent/Digest', idempotent_for = '1h', intent = '{digest}' },
         { path = '/Resent/{naming}', idempotent_for = '1h' },
         { path = '/{api}/Route', intent = 'step {query.step}' },
-        { path = '/{api}/Digest', intent = '{digest}' },
     ]";
 const TOOLS: &str = "scope_prefix = 'jobs/'
     wait = '0s'
-    tool = [
-        { name = 'Route', intent = 'step {arguments.step}' },
-        { name = 'Digest', intent = '{digest}' },
-    ]";
+    tool = [{ name = 'Route', intent = 'step {arguments.step}' }]";
 
 /// What a caller learns from an answer.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -75,8 +70,6 @@ pub(super) struct Call<'a> {
     pub(super) request: &'a Request,
     pub(super) intent: Option<&'a str>,
     pub(super) certificate: &'a str,
-    /// A trace id, which is new in each call.
-    pub(super) trace: u64,
 }
 
 pub(super) struct Gateway {
@@ -115,25 +108,24 @@ impl Gateway {
 
     pub(super) async fn call(&self, call: &Call<'_>) -> Told {
         let Action {
-            api,
-            naming,
-            step,
-            header,
-            ..
+            api, naming, step, ..
         } = *call.action;
         // Put the step's number in the request only if the route builds the intent id from it.
         // Under every other naming, requests of different steps must be able to be equal.
         let step = if naming == Naming::Route { step } else { 0 };
         let content = &call.request.content;
-        let mut headers = format!("Content-Disposition: {header}\nTraceparent: {}", call.trace);
         if api == Api::Tool {
-            let arguments = json!({"step": step, "content": content});
             return self
-                .call_tool(call, &arguments, &head("POST /", &headers).headers)
+                .call_tool(call, &json!({"step": step, "content": content}))
                 .await;
         }
-        headers += &format!("\nEpoch-Certificate: {}", call.certificate);
-        headers.extend(call.intent.map(|key| format!("\nIdempotency-Key: {key}")));
+        let mut headers = format!("Epoch-Certificate: {}", call.certificate);
+        let name = if naming == Naming::Step {
+            "Epoch-Step"
+        } else {
+            "Idempotency-Key"
+        };
+        headers.extend(call.intent.map(|id| format!("\n{name}: {id}")));
         let head = head(
             &format!("POST /{api:?}/{naming:?}?step={step}&content={content}"),
             &headers,
@@ -169,13 +161,19 @@ impl Gateway {
         )
     }
 
-    async fn call_tool(&self, call: &Call<'_>, arguments: &Value, headers: &HeaderMap) -> Told {
-        let meta = json!({"epochd/certificate": call.certificate, "epochd/intent": call.intent});
+    async fn call_tool(&self, call: &Call<'_>, arguments: &Value) -> Told {
+        let is_step = call.action.naming == Naming::Step;
+        let key = if is_step {
+            "epochd/step"
+        } else {
+            "epochd/intent"
+        };
+        let meta = json!({"epochd/certificate": call.certificate, key: call.intent});
         let name = format!("{:?}", call.action.naming);
         let params = json!({"name": name, "arguments": arguments, "_meta": meta});
         let message = json!({"id": 1, "method": "tools/call", "params": params});
         let message = Message::parse(&message.to_string().into()).unwrap();
-        let action = self.tools.action(&message, Credentials::default(), headers);
+        let action = self.tools.action(&message, Credentials::default());
         let tool = Tool(Arc::clone(&self.upstream), call.request.clone());
         let transport::Response::Message(response) =
             call::pass(Arc::clone(&self.gate), action, message, tool).await;

@@ -24,16 +24,8 @@ pub(super) enum Naming {
     Route,
     /// The caller passes a task's intent id. Actions in different scopes share that id.
     TaskIntent,
-    /// The route builds the intent id from the template `{digest}`.
-    Digest,
-    /// The client library generates the intent id, as it does by default within a task.
-    TaskDefault,
-}
-
-impl Naming {
-    pub(super) fn is_guessed(self) -> bool {
-        matches!(self, Self::Digest | Self::TaskDefault)
-    }
+    /// The action is the one unnamed write of a step.
+    Step,
 }
 
 /// What an upstream does with a request.
@@ -60,8 +52,8 @@ impl Behaviour {
         let codes: &[i32] = match api {
             Api::Tool => &[0, -32600, -32602, -32603],
             // A route with `idempotent_for` reads a 409 as "the key is in use".
-            Api::Resent => &[302, 400, 402],
-            Api::Plain | Api::Keyed => &[302, 400, 402, 409],
+            Api::Resent => &[400, 402],
+            Api::Plain | Api::Keyed => &[400, 402, 409],
         };
         Self::Fails {
             code: codes[rng.usize(..codes.len())],
@@ -98,9 +90,8 @@ pub(super) struct Action {
     pub(super) step: usize,
     pub(super) api: Api,
     pub(super) naming: Naming,
-    /// The request's value. Values recur, and some actions differ only in their header.
+    /// The request's value. Values recur.
     pub(super) value: usize,
-    pub(super) header: usize,
     /// If the worker's first version of the request has a mistake, this is how the upstream always
     /// answers that version. Otherwise it is `None`.
     pub(super) mistake: Option<Behaviour>,
@@ -117,42 +108,33 @@ impl Action {
 }
 
 pub(super) fn draw(rng: &mut Rng) -> Vec<Action> {
-    use Naming::{Digest, Key, Route, TaskDefault, TaskIntent};
+    use Naming::{Key, Route, Step, TaskIntent};
     let mut job: Vec<Action> = Vec::new();
     for _ in 0..rng.usize(8..24) {
         let mut action = match job.last() {
-            // Repeat actions often: equal actions, in one scope or in several, are what a guessed
-            // intent can confuse.
+            // Repeat actions often: equal actions, in one scope or in several, must not be
+            // taken for retries.
             Some(last) if rng.bool() => *last,
             _ => Action {
                 scope: 0,
                 step: 0,
                 api: [Api::Plain, Api::Keyed, Api::Resent, Api::Tool][rng.usize(..4)],
-                naming: [Key, Route, TaskIntent, Digest, Digest, TaskDefault][rng.usize(..6)],
+                naming: [Key, Route, TaskIntent, Step][rng.usize(..4)],
                 value: rng.usize(..2),
-                header: 0,
                 mistake: None,
                 is_given_up: false,
             },
         };
         action.scope = rng.usize(..SCOPES);
-        action.header = rng.usize(..2);
         action.is_given_up = rng.usize(..8) == 0;
         action.mistake = match action.is_given_up {
             true => Some(Behaviour::unclear_error(rng, action.api)),
             false => (rng.usize(..4) == 0).then(|| Behaviour::error(rng, action.api)),
         };
-        let in_scope = || job.iter().filter(|other| other.scope == action.scope);
-        let request = |action: &Action| (action.api, action.naming, action.value, action.header);
-        // Under `{digest}`, an equal request right after a success counts as a retry, so such an
-        // action is given a different header. When looking for the previous action, skip those that
-        // can be stuck, because they may not have written.
-        let last = in_scope().rfind(|other| !other.can_be_stuck());
-        let is_retry = last.is_some_and(|last| {
-            action.naming == Digest && !last.is_given_up && request(last) == request(&action)
-        });
-        action.step = in_scope().count();
-        action.header ^= usize::from(is_retry);
+        action.step = job
+            .iter()
+            .filter(|other| other.scope == action.scope)
+            .count();
         job.push(action);
     }
     job

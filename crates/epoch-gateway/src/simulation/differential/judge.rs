@@ -40,14 +40,14 @@ struct Known {
 impl Known {
     /// Returns the answer that the caller must get if the gateway must not repeat the action, and
     /// `None` otherwise.
-    fn withheld(&self, action: &Action, made: &Made) -> Option<Told> {
+    fn withheld(&self, made: &Made) -> Option<Told> {
         let has_failed = self.may_have_acted[usize::from(made.has_mistake)];
         if self.is_in_doubt {
             Some(Told::InDoubt)
         } else if self.is_done {
             Some(Told::Replay)
         } else {
-            (has_failed && !action.naming.is_guessed()).then_some(Told::FailedBefore)
+            has_failed.then_some(Told::FailedBefore)
         }
     }
 
@@ -70,7 +70,7 @@ pub(super) fn compare(job: &[Action], history: &[Event]) -> Result<(), String> {
             Event::Call(made) => {
                 let action = &job[made.place];
                 let known = &mut known[made.place];
-                if let Some(fault) = fault_in(made, known.withheld(action, made)) {
+                if let Some(fault) = fault_in(made, known.withheld(made)) {
                     return Err(format!("{fault}: {made:?} of {action:?}"));
                 }
                 known.learn(made);

@@ -1,11 +1,11 @@
 //! Runs the workers of one job. Each worker begins at the job's first action, and every worker but
 //! the last is replaced partway.
 
-use epoch_core::{PayloadDigest, Task};
+use epoch_core::Task;
 use fastrand::Rng;
 
 use super::gateway::{Call, Gateway, Told};
-use super::job::{Action, Api, Behaviour, Naming};
+use super::job::{Action, Behaviour, Naming};
 use super::upstream::{Request, Served, Upstream};
 use crate::simulation::issuer;
 
@@ -116,7 +116,7 @@ impl Worker<'_> {
 
     async fn reopen(&mut self, place: usize) {
         let named = format!("step {}", self.job[place].step);
-        let intent = self.intent(place, false).unwrap_or(named);
+        let intent = self.intent(place).unwrap_or(named);
         if self.gateway.reopen(&self.scope(place), &intent).await {
             self.history.push(Event::Reopened(place));
         }
@@ -146,42 +146,15 @@ impl Worker<'_> {
     }
 
     /// The intent id that the worker or its library sends.
-    fn intent(&self, place: usize, has_mistake: bool) -> Option<String> {
+    fn intent(&self, place: usize) -> Option<String> {
         let action = self.job[place];
-        let step = match action.naming {
-            Naming::Route | Naming::Digest => return None,
+        let (task, step) = match action.naming {
+            Naming::Route => return None,
             Naming::Key => return Some(format!("{}-{place}", self.name)),
-            Naming::TaskIntent => format!("step-{}", action.step),
-            Naming::TaskDefault => {
-                // The libraries count the equal calls that have succeeded, whatever their headers.
-                let request = |other: &Action| (other.scope, other.api, other.naming, other.value);
-                let is_equal = |other: &&Action| {
-                    !has_mistake && !other.is_given_up && request(other) == request(&action)
-                };
-                let count = self.job[..place].iter().filter(is_equal).count() + 1;
-                let text = format!(
-                    "{} {:?} {}",
-                    action.scope,
-                    action.api,
-                    self.content(place, has_mistake)
-                );
-                let digest = PayloadDigest::of(text.as_bytes())
-                    .0
-                    .map(|byte| format!("{byte:02x}"))
-                    .concat();
-                match action.api {
-                    Api::Tool => format!("tool:{digest}:{count}"),
-                    _ => format!("post:{}:{count}", &digest[..16]),
-                }
-            }
+            Naming::TaskIntent => (self.name.to_owned(), format!("step-{}", action.step)),
+            Naming::Step => (format!("{}/{}", self.name, action.step), String::new()),
         };
-        Some(
-            Task::parse(self.name)
-                .unwrap()
-                .intent(&step)
-                .unwrap()
-                .into(),
-        )
+        Some(Task::parse(&task).unwrap().intent(&step).unwrap().into())
     }
 
     /// Makes one call. Returns `None` once the worker is replaced.
@@ -194,13 +167,12 @@ impl Worker<'_> {
             content: self.content(place, has_mistake),
             behaviour: mistake.unwrap_or_else(|| Behaviour::draw(self.rng, action.api)),
         };
-        let intent = self.intent(place, has_mistake);
+        let intent = self.intent(place);
         let call = Call {
             action,
             request: &request,
             intent: intent.as_deref(),
             certificate: &issuer::certificate(&self.scope(place), self.epoch),
-            trace: self.rng.u64(..),
         };
         let told = self.gateway.call(&call).await;
 

@@ -11,11 +11,10 @@
 //!    may wrongly consider current must be confirmed (`cutoff.rs`).
 //! 2. The fence rises, even if the call is then blocked or refused. Otherwise a busy predecessor
 //!    could keep its successor waiting for ever.
-//! 3. A guessed intent gets the id of its headers (`headers.rs`) and occurrence (`guess.rs`).
-//! 4. [`decide`] refuses, replays or admits, as in every guard. A replay sends nothing, so no open
+//! 3. [`decide`] refuses, replays or admits, as in every guard. A replay sends nothing, so no open
 //!    call blocks it.
-//! 5. An admitted call gets a replay after all, if an equal one has failed (`failure.rs`).
-//! 6. An admitted call is recorded, unless an open call blocks it.
+//! 4. An admitted call gets a replay after all, if an equal one has failed (`failure.rs`).
+//! 5. An admitted call is recorded, unless an open call blocks it.
 
 use epoch_core::{
     Advance, Fence, Intent, IntentId, ProofError, ProposedWrite, Reason, Refusal, Verdict, decide,
@@ -79,53 +78,29 @@ impl LedgerBatch<'_> {
         if raised {
             fence::raise(db, scope, certificate.fence(), self.now_ms)?;
         }
-        let Some(asked) = &entry.call else {
+        let Some(call) = &entry.call else {
             if let Advance::Refuse(refusal) = &advance {
                 return without_intent(refused(refusal));
             }
             let blocked = self.blocked(entry, None, raised)?;
             return without_intent(blocked.unwrap_or(Begun::Barrier { raised, revision }));
         };
-        // If the intent id is guessed, refuse a superseded grant without looking the intent up. The
-        // ledger tracks the occurrences of such an intent only for the current grant, so it cannot
-        // tell an older grant whether its call took effect.
-        if matching.is_guessed
-            && let Advance::Refuse(refusal) = &advance
-        {
-            return without_intent(refused(refusal));
-        }
-        let mut call = self.by_headers(scope, asked, matching)?;
-        let occurrence = self.occurrence(entry, &call, matching, revision)?;
-        if let Some(occurrence) = &occurrence {
-            call.intent = Some(occurrence.intent.clone());
-        }
         let found = Found {
             fence,
             revision,
             raised,
         };
-        let mut matched = self.decide_call(entry, &call, matching, found)?;
+        let mut matched = self.decide_call(entry, call, matching, found)?;
         if matched.begun == Begun::InFlight {
-            self.insert(entry, &call, matching)?;
-            if occurrence.as_ref().is_none_or(|guessed| !guessed.was_tried) {
-                self.record_sender(entry, revision)?;
-            }
-        }
-        if matches!(matched.begun, Begun::InFlight | Begun::Replay { .. }) {
-            self.record_latest(entry, occurrence.as_ref(), revision)?;
-            if let (Some(asked), Some(latest)) = (&asked.intent, &call.intent) {
-                self.record_headers(scope, asked, latest, matching)?;
-            }
+            self.insert(entry, call, matching)?;
         }
         if let Some(intent) = &call.intent {
             matched.round = self.past(scope.as_str(), intent.as_str(), None)?.round;
         }
-        matched.intent = call.intent;
         Ok(matched)
     }
 
-    /// Decides on a call whose intent id is final. It claims the proof, but does not record the
-    /// call.
+    /// Decides on a call. It claims the proof, but does not record the call.
     fn decide_call(
         &self,
         entry: &Entry,

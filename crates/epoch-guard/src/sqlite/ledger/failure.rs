@@ -16,7 +16,7 @@ use rusqlite::named_params;
 use super::{LedgerBatch, corrupt};
 use crate::ledger::{
     EndedIntent, Failed, Finish, Finished, IntentPast, OUTCOME_BYTES_MAX, Outcome, REQUEST_BYTES,
-    Reopen, Reopened, StoredError,
+    Reopen, Reopened,
 };
 use crate::sqlite::statement::{execute, query_row};
 use crate::sqlite::{GuardError, intents};
@@ -52,18 +52,6 @@ impl LedgerBatch<'_> {
             outcome: Outcome::NotDone,
             resolution: None,
         })
-    }
-
-    /// Records a done intent as failed. The scope's revision stays.
-    pub fn fail_intent(&self, error: &StoredError) -> Result<(), GuardError> {
-        let done = intents::read(&self.transaction, &error.scope, &error.intent, self.now_ms)?;
-        let Some(done) = done.filter(|done| done.outcome == error.outcome) else {
-            return Ok(());
-        };
-        let key = (error.scope.as_str(), error.intent.as_str());
-        let outcome = error.may_have_acted.then_some(&*error.outcome);
-        self.expire_intent(key)?;
-        self.record_failure(key.0, key.1, done.payload, outcome)
     }
 
     /// Forgets how an intent has ended, so that its next call is admitted. The reopening is
@@ -173,27 +161,17 @@ impl LedgerBatch<'_> {
     ) -> Result<IntentPast, GuardError> {
         let sql = "SELECT coalesce(max(round), 0),
                 max(is_reopened OR acted_revision IS NOT NULL) IS TRUE AND ?2 <> ''
-                OR ?4 IS NOT NULL AND EXISTS (SELECT 1 FROM main.epoch_failure
-                    WHERE scope = ?1 AND substr(check_request, 1, length(?4)) = ?4),
-                EXISTS (SELECT 1 FROM main.epoch_intent WHERE scope = ?1 AND intent = ?2
-                    AND recorded_at_ms > ?3 - (SELECT intent_age_ms FROM main.epoch_retention))
-                OR EXISTS (SELECT 1 FROM main.epoch_call
-                    WHERE scope = ?1 AND resolved IS NULL AND intent = ?2)
+                OR ?3 IS NOT NULL AND EXISTS (SELECT 1 FROM main.epoch_failure
+                    WHERE scope = ?1 AND substr(check_request, 1, length(?3)) = ?3)
             FROM main.epoch_failure WHERE scope = ?1 AND intent = ?2";
-        let past = query_row(
-            &self.transaction,
-            STEP,
-            sql,
-            (scope, intent, self.now_ms, check),
-            |row| {
-                let (round, may_have_acted, is_used) = row.try_into()?;
-                Ok(IntentPast {
-                    round,
-                    may_have_acted,
-                    is_used,
-                })
-            },
-        )?;
+        let params = (scope, intent, check);
+        let past = query_row(&self.transaction, STEP, sql, params, |row| {
+            let (round, may_have_acted) = row.try_into()?;
+            Ok(IntentPast {
+                round,
+                may_have_acted,
+            })
+        })?;
         Ok(past.unwrap_or_default())
     }
 

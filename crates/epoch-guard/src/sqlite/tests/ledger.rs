@@ -22,14 +22,9 @@ fn committed<T>(
     result
 }
 
-/// Begins a call whose intent is guessed from `request`.
+/// Begins a call whose intent id is `request`.
 fn begin(batch: &mut LedgerBatch<'_>, grant: &Certificate, request: &str) -> (Uuid, Begun) {
-    let matching = Matching {
-        is_guessed: true,
-        headers: Some(PayloadDigest::of(b"")),
-        ..Matching::default()
-    };
-    begin_as(&matching, batch, grant, request)
+    begin_as(&Matching::default(), batch, grant, request)
 }
 
 /// Makes a call with an explicit intent id. If the ledger lets the call be sent, this records it as
@@ -115,7 +110,7 @@ fn send(batch: &mut LedgerBatch<'_>, grant: &Certificate, requests: &str) -> Str
 fn a_recurring_job_is_sent_again_after_the_lifetime_and_its_retry_is_not() {
     let mut jobs = Jobs::keeping();
     let mut ledger = ledger_of(&jobs);
-    for expected in ["ABA", "", "ABA", "", "ABA", ""] {
+    for expected in ["AB", "", "AB", "", "AB", ""] {
         let grant = jobs.grant("monthly");
         let sent = committed(&mut ledger, &jobs, |batch| send(batch, &grant, "AABA"));
         assert_eq!(sent, expected);
@@ -156,25 +151,8 @@ fn the_round_of_a_done_intent_outlasts_its_failure() {
 }
 
 #[test]
-fn a_successor_still_follows_when_an_earlier_occurrence_expires() {
-    let mut jobs = Jobs::keeping();
-    let mut ledger = ledger_of(&jobs);
-    let [first, successor] = ["a"; 2].map(|scope| jobs.grant(scope));
-    for (grant, requests, expected) in [
-        (&first, "A", "A"),
-        (&first, "BA", "BA"),
-        (&successor, "AB", ""),
-        (&successor, "A", ""),
-    ] {
-        let sent = committed(&mut ledger, &jobs, |batch| send(batch, grant, requests));
-        assert_eq!(sent, expected);
-        jobs.wait(PERIOD_MS * 2 / 5);
-    }
-}
-
-#[test]
 fn under_a_rule_no_table_grows_with_one_time_jobs() {
-    let without_rule = ["epoch_call", "epoch_call_order", "epoch_fence"];
+    let without_rule = ["epoch_call", "epoch_fence"];
     for (mut jobs, expected) in [
         (Jobs::keeping(), &without_rule[..]),
         (Jobs::forgetting(), &[]),
@@ -221,9 +199,7 @@ fn doubts_keep_their_scopes_until_a_period_after_the_resolution_and_hold_up_no_o
     jobs.sweep_after(9);
     let (_, late) = committed(&mut ledger, &jobs, |batch| begin(batch, &grants[0], "A"));
     assert!(matches!(late, Begun::Refused { reason, .. } if reason == Reason::EpochSuperseded));
-    for table in ["epoch_call", "epoch_call_order", "epoch_guess"] {
-        assert_eq!(jobs.count(table), 69, "{table}");
-    }
+    assert_eq!(jobs.count("epoch_call"), 69);
 }
 
 #[test]

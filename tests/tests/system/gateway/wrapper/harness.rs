@@ -160,7 +160,12 @@ impl Wrapper {
 
     pub(super) async fn round_trip(&mut self, request: &Value) -> Result<()> {
         let received = self.forward(request).await?;
-        self.finish(&received).await?;
+        self.answer(&received).await
+    }
+
+    /// Answers as the server, and reads the response as the client.
+    pub(super) async fn answer(&mut self, request: &Value) -> Result<()> {
+        self.finish(request).await?;
         let response: Value = next_line(&mut self.output).await?.parse()?;
         assert_eq!(response["id"], request["id"], "{response}");
         Ok(())

@@ -81,7 +81,7 @@ async fn a_scope_stays_while_a_call_is_open_or_lately_resolved() -> Result<()> {
     db.pass_and_sweep("29d").await?;
     assert_eq!(db.scopes_in("fence").await, "jobs/doubt jobs/flying");
     db.pass_and_sweep("2d").await?;
-    for table in ["fence", "call", "call_order", "guess", "proof"] {
+    for table in ["fence", "call", "proof"] {
         assert_eq!(db.scopes_in(table).await, "jobs/flying", "{table}");
     }
     Ok(())

@@ -30,7 +30,6 @@ async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<(
     assert_eq!(db.write(&begin_call("slow", 2)).await, "f");
     db.pass_and_sweep("7d").await?;
     assert_eq!(db.scopes_in("intent").await, "");
-    assert_eq!(db.scopes_in("guess").await, "");
 
     // An intent is replayed however many intents come after it.
     assert_eq!(db.write(&admit_once("busy", 1)).await, "1");
@@ -46,26 +45,19 @@ async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<(
 
 #[tokio::test]
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
-async fn a_failure_and_the_headers_of_a_guess_last_as_long_as_an_intent() -> Result<()> {
+async fn a_failure_lasts_as_long_as_an_intent() -> Result<()> {
     let db = Database::new().await?;
-    let begin = |scope, rule: &str| begin_call(scope, 1).replace("'stem', 'stem'", rule);
-    let named = begin("named", "'replays_failures', true");
-    let guessed = begin("guessed", "'stem', 'stem', 'headers', '00'");
+    let named = begin_call("named", 1);
     let fail = "SELECT revision FROM epoch_guard.fail_call(md5('named')::uuid, 'error');";
-    for revision in ["1", "2"] {
+    for _lifetime in 0..2 {
         assert_eq!(db.write(&named).await, "t");
         assert_eq!(db.write(fail).await, "0");
-        assert_eq!(db.write(&guessed).await, "t");
-        assert_eq!(db.write(&finish_call("guessed", DONE)).await, revision);
         db.pass_and_sweep("6 days 23:50").await?;
-        assert_eq!(db.scopes_in("guessed_headers").await, "guessed");
         assert_eq!(db.write(&named).await, "f");
         db.pass("10 min").await?;
     }
     db.pass_and_sweep("7d").await?;
-    for table in ["failure", "guessed_headers"] {
-        assert_eq!(db.scopes_in(table).await, "");
-    }
+    assert_eq!(db.scopes_in("failure").await, "");
     Ok(())
 }
 

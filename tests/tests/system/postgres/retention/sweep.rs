@@ -29,7 +29,7 @@ async fn an_open_transaction_has_swept_nothing_and_its_commit_waits_for_nobody()
 
     // Neither a migration's lock nor a broken sweep fails a write.
     db.pass("31d").await?;
-    db.run("BEGIN; LOCK call_order").await?;
+    db.run("BEGIN; LOCK proof").await?;
     db.app.batch_execute(&bystander()).await?;
     db.run("COMMIT").await?;
     db.run("DROP FUNCTION publish_floor_bounds").await?;
@@ -79,7 +79,7 @@ async fn a_sweep_respects_what_has_happened_since_its_snapshot() -> Result<()> {
 /// SQL that copies the rows of the scope `model` for 200 jobs, because verifying that many
 /// certificates would be slow.
 const ADD_JOBS: &str = "DO $$ DECLARE name text; BEGIN
-    FOREACH name IN ARRAY '{fence, intent, guess, call_order, proof}'::text[] LOOP
+    FOREACH name IN ARRAY '{fence, intent, proof}'::text[] LOOP
         EXECUTE format('INSERT INTO %1$s SELECT job.* FROM %1$s model, generate_series(1, 200) n,
             jsonb_populate_record(model, jsonb_build_object(''scope'', ''jobs/'' || md5(now()::text || n))) job
             WHERE model.scope = ''model''', name);
@@ -110,10 +110,10 @@ mod slow {
             for _ in 0..5 {
                 db.app.batch_execute(&write).await?;
             }
-            db.run("VACUUM fence, intent, guess").await?;
+            db.run("VACUUM fence, intent").await?;
             rows.push(db.read(all_rows).await.parse::<u64>()?);
         }
-        assert!(rows[3] > 600 && rows[19] <= rows[3] * 12 / 10, "{rows:?}");
+        assert!(rows[3] > 400 && rows[19] <= rows[3] * 12 / 10, "{rows:?}");
         assert_eq!(db.write(&admit("jobs/late", 1)).await, BELOW_FLOOR);
         Ok(())
     }

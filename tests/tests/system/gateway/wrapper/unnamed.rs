@@ -1,0 +1,113 @@
+//! This file tests an unchanged agent's writes, to which no rule gives an intent id.
+
+use anyhow::Result;
+use epoch_tests::eventually;
+use serde_json::{Value, json};
+
+use super::harness::{SCOPE, Wrapper, reason, request, tool};
+use crate::gateway::naming::task_intent;
+use crate::gateway::site::Site;
+
+/// Starts a wrapper with the variables that `epochctl run` would set.
+async fn start(site: &Site, variables: &[(&str, &str)]) -> Result<Wrapper> {
+    let flags = "stdio --scope-prefix jobs/ --read-only look --certificate-file certificate";
+    let mut command = site.command(flags)?;
+    command.envs(variables.iter().copied());
+    Wrapper::start(site, command).await
+}
+
+fn call(name: &str, id: u32) -> Value {
+    let mut call = tool(name);
+    call["id"] = id.into();
+    call
+}
+
+/// Cancels a call, and waits until the wrapper has read the cancellation.
+async fn cancel(wrapper: &mut Wrapper, id: u32) -> Result<()> {
+    let cancel = json!({"method": "notifications/cancelled", "params": {"requestId": id}});
+    wrapper.send(&cancel).await?;
+    wrapper.round_trip(&request("ping")).await
+}
+
+/// Makes a call that the client gives up, and that the server completes.
+async fn time_out(site: &Site, wrapper: &mut Wrapper, name: &str, id: u32) -> Result<()> {
+    let running = wrapper.forward(&call(name, id)).await?;
+    cancel(wrapper, id).await?;
+    wrapper.finish(&running).await?;
+    eventually!(site.call(SCOPE).await?.is_null());
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn the_repetition_of_an_unanswered_write_is_refused() -> Result<()> {
+    let mut site = Site::sqlite().await?;
+    site.put("certificate", &site.grant(SCOPE).await?.certificate)?;
+    let mut wrapper = start(&site, &[]).await?;
+    for id in [1, 2] {
+        wrapper.round_trip(&call("answered", id)).await?;
+    }
+
+    time_out(&site, &mut wrapper, "cancelled", 3).await?;
+    // This cancellation crosses the response.
+    wrapper.round_trip(&call("crossed", 4)).await?;
+    cancel(&mut wrapper, 4).await?;
+    // This client sends no cancellation.
+    let running = wrapper.forward(&call("silent", 5)).await?;
+    assert_eq!(
+        reason(&wrapper.ask(&call("silent", 6)).await?),
+        "CALL_IN_DOUBT"
+    );
+    wrapper.answer(&running).await?;
+
+    for (name, id) in [("cancelled", 7), ("crossed", 8), ("silent", 9)] {
+        assert_eq!(
+            reason(&wrapper.ask(&call(name, id)).await?),
+            "CALL_IN_DOUBT"
+        );
+    }
+    site.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn under_a_task_an_unnamed_write_is_refused() -> Result<()> {
+    let mut site = Site::sqlite().await?;
+    site.put("certificate", &site.grant(SCOPE).await?.certificate)?;
+    let mut wrapper = start(&site, &[("EPOCH_TASK_INTENT", &task_intent("job")?)]).await?;
+    assert_eq!(
+        reason(&wrapper.ask(&tool("send")).await?),
+        "INTENT_REQUIRED"
+    );
+    wrapper.round_trip(&tool("look")).await?;
+    site.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn a_step_has_one_unnamed_write() -> Result<()> {
+    let mut site = Site::sqlite().await?;
+    let mut grant = site.grant(SCOPE).await?;
+    let step = task_intent("run/1")?;
+    for is_retry in [false, true] {
+        site.put("certificate", &grant.certificate)?;
+        let variables = [("EPOCH_TASK_INTENT", &*step), ("EPOCH_STEP", "1")];
+        let mut wrapper = start(&site, &variables).await?;
+        if !is_retry {
+            time_out(&site, &mut wrapper, "send", 1).await?;
+        }
+        let replay = wrapper.ask(&call("send", 2)).await?;
+        assert_eq!(
+            replay["result"]["_meta"]["epochd/replayed"], true,
+            "{replay}"
+        );
+        for (name, id) in [("send", 3), ("other", 4)] {
+            assert_eq!(
+                reason(&wrapper.ask(&call(name, id)).await?),
+                "INTENT_REUSED"
+            );
+        }
+        grant = site.successor(&grant).await?;
+    }
+    site.unharmed()
+}
