@@ -1,16 +1,18 @@
 //! Calls through `epoch-gateway`: what HTTP requests and tool calls have in common.
 
 mod barrier;
+mod calls;
 mod layer;
 mod origin;
 mod tool;
 
 use std::time::UNIX_EPOCH;
 
-use epoch_core::{HolderKey, Reason};
+use epoch_core::{HolderKey, IntentId, Reason};
 use tonic::Code;
 use uuid::Uuid;
 
+pub(crate) use self::calls::GatewayCalls;
 pub use self::layer::{GatewayLayer, GatewayService};
 use crate::error::Error;
 use crate::session::Grant;
@@ -19,6 +21,8 @@ use crate::session::Grant;
 struct Credentials {
     certificate: String,
     proof: Option<String>,
+    /// The grant's task intent, and whether it is that of a `step` or of a `task`.
+    block: Option<(&'static str, IntentId)>,
 }
 
 impl Credentials {
@@ -39,22 +43,26 @@ impl Credentials {
                 &Uuid::new_v4().to_string(),
             )
         });
-        Ok(Self { certificate, proof })
+        let kind = if grant.step().is_some() {
+            "step"
+        } else {
+            "task"
+        };
+        let intent = grant.task().map(|task| task.intent("")).transpose();
+        let intent = intent.map_err(|error| Error::usage(error.to_string()))?;
+        Ok(Self {
+            certificate,
+            proof,
+            block: intent.map(|intent| (kind, intent)),
+        })
     }
 }
 
-/// Converts a gateway's refusal into an error. If the refusal says that the grant has ended, this
-/// also marks the grant as lost.
-fn refused(grant: &Grant, reason: &str, detail: &str, call: Option<&str>) -> Error {
+/// Converts a gateway's refusal into an error.
+fn refused(reason: &str, detail: &str, call: Option<&str>) -> Error {
     let call = call.map(|id| format!(" (call {id})")).unwrap_or_default();
     let message = format!("the gateway answered {reason}{call}: {detail}");
     match Reason::parse(reason) {
-        Some(
-            reason @ (Reason::EpochSuperseded | Reason::IncarnationVoid | Reason::EpochForked),
-        ) => {
-            grant.superseded();
-            Error::refused(reason, message)
-        }
         Some(reason @ (Reason::CallInFlight | Reason::CallInDoubt | Reason::Internal)) => {
             Error::refused(reason, message).with_outcome_unknown(true)
         }
@@ -63,35 +71,23 @@ fn refused(grant: &Grant, reason: &str, detail: &str, call: Option<&str>) -> Err
     }
 }
 
-/// What the gateway reports when it returns a stored answer instead of sending the call.
-struct Replay<'a> {
-    is_failure: bool,
-    is_guessed: bool,
-    /// For a replayed failure, the gateway's advice on how to send the call again.
-    detail: Option<&'a str>,
+/// Whether a gateway's refusal says that the call's epoch has ended.
+fn is_superseded(refusal: &Error) -> bool {
+    matches!(
+        refusal.reason(),
+        Some(Reason::EpochSuperseded | Reason::IncarnationVoid | Reason::EpochForked)
+    )
 }
 
-impl Replay<'_> {
-    /// Logs a warning if the replay may mean that the job has missed an action. The user would not
-    /// notice otherwise, because SDKs hide the gateway's replay markers. The warning has no path,
-    /// query or arguments, because those can hold secrets.
-    fn warn(&self, grant: &Grant) {
-        let scope = grant.scope().as_str();
-        if self.is_failure {
-            tracing::warn!(
-                ?scope,
-                detail = ?self.detail.unwrap_or_default(),
-                "a call was not sent: the gateway replayed an earlier call's error"
-            );
-        } else if self.is_guessed {
-            tracing::warn!(
-                ?scope,
-                "a call was not sent: the gateway guessed that it repeats an earlier call, and \
-                 replayed that call's answer; if it is a new action, name it with an intent of \
-                 your own (Idempotency-Key, or epochd/intent for a tool), on a route without {{digest}}"
-            );
-        }
-    }
+/// Logs that the gateway has replayed a failure. The user would not notice otherwise, because SDKs
+/// hide the gateway's replay markers. The warning has no path, query or arguments, because those
+/// can hold secrets.
+fn warn_of_failure(grant: &Grant, detail: &str) {
+    tracing::warn!(
+        scope = ?grant.scope().as_str(),
+        ?detail,
+        "a call was not sent: the gateway replayed an earlier call's error"
+    );
 }
 
 fn not_understood(message: String) -> Error {

@@ -318,6 +318,13 @@ async fn start_watchdog(
             .env_remove("EPOCH_STEP")
             .env("EPOCH_TASK", task.as_str())
             .env("EPOCH_TASK_INTENT", intent.as_str());
+        // `epoch-gateway stdio` reads this file, because an MCP client may not pass the variables on.
+        let name = if grant.step().is_some() {
+            "step"
+        } else {
+            "task"
+        };
+        std::fs::write(files.lease.with_file_name(name), intent.as_str())?;
     }
     if let Some(attempt) = grant.attempt() {
         command.env("EPOCH_ATTEMPT", attempt.to_string());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use epoch_core::HolderKey;
+use epoch_core::{Epoch, HolderKey, Reason};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Body;
 use hyper::header::{HeaderValue, LOCATION};
@@ -13,8 +13,9 @@ use hyper::{Request, Response};
 use serde_json::Value;
 use tower::{BoxError, Layer, Service};
 
+use super::calls::PendingWrite;
 use super::origin::Origin;
-use super::{Credentials, Replay, refused};
+use super::{Credentials, is_superseded, refused, warn_of_failure};
 use crate::error::Error;
 use crate::session::Grant;
 
@@ -27,8 +28,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// a gateway's origin, and turns the gateway's refusals into an [`Error`]. Requests to other origins
 /// pass unchanged. Once the grant is lost, requests to the gateway fail without being sent.
 ///
-/// The layer logs a warning if the gateway replays a failure, or replays a call whose intent it has
-/// guessed.
+/// A read raises the gateway's fence first. Give each write an `Idempotency-Key`, unless its route
+/// names it or is `repeatable`. Otherwise the write is refused under a task, and after a write with
+/// its method and URL got no answer. A step can make one write without a key.
+///
+/// The layer logs a warning if the gateway replays a failure.
 ///
 /// The layer and its services hold a clone of the grant, so end the grant explicitly with
 /// [`Grant::release`].
@@ -80,17 +84,32 @@ impl GatewayLayer {
         self
     }
 
-    fn attach<B>(&self, request: &mut Request<B>) -> Result<(), Error> {
+    /// Adds the layer's headers. Returns a value that tracks the request, if it is a write without a key.
+    fn attach<B>(&self, request: &mut Request<B>) -> Result<Option<PendingWrite>, Error> {
         let method = request.method();
         let url = self.origin.url(request.uri().path());
         let shown = Credentials::new(&self.grant, self.key.as_deref(), method.as_str(), &url)?;
+        let is_unnamed = !method.is_safe() && !request.headers().contains_key("idempotency-key");
+        let pending = is_unnamed
+            .then(|| PendingWrite::new(&self.grant, format!("{method} {}", request.uri())));
         let headers = request.headers_mut();
         headers.insert("epoch-certificate", sensitive(shown.certificate)?);
         if let Some(proof) = shown.proof {
             headers.insert("epoch-proof", sensitive(proof)?);
         }
         headers.insert("epoch-redirect", HeaderValue::from_static("manual"));
-        Ok(())
+        if let Some((kind, intent)) = shown.block {
+            let name = if kind == "step" {
+                "epoch-step"
+            } else {
+                "epoch-task"
+            };
+            headers.insert(name, sensitive(intent.into())?);
+        }
+        if pending.as_ref().is_some_and(PendingWrite::is_repetition) {
+            headers.insert("epoch-unanswered", HeaderValue::from_static("true"));
+        }
+        Ok(pending)
     }
 }
 
@@ -130,28 +149,39 @@ where
             let sent = self.inner.call(request);
             return Box::pin(async { sent.await.map_err(unanswered) });
         }
-        let attached = self.layer.attach(&mut request);
-        let sent = attached.map(|()| self.inner.call(request));
         let grant = self.layer.grant.clone();
+        // Read the epoch before the certificate, so that a refusal never ends a newer epoch.
+        let epoch = grant.epoch();
+        let attached = self.layer.attach(&mut request);
+        let sent = attached.map(|pending| (self.inner.call(request), pending));
         Box::pin(async move {
-            let (mut head, body) = sent?.await.map_err(unanswered)?.into_parts();
+            let (sent, pending) = sent?;
+            let (mut head, body) = sent.await.map_err(unanswered)?.into_parts();
             let header = |name| head.headers.get(name)?.to_str().ok();
+            // An unmarked 5xx may come from a proxy that gave up while the call goes on.
+            let is_marked = header("epoch-reason")
+                .or(header("epoch-revision"))
+                .is_some();
+            if let Some(pending) = pending
+                && (is_marked || !head.status.is_server_error())
+            {
+                pending.answered();
+            }
             if let Some(reason) = header("epoch-reason") {
                 let problem = read_json(body).await.unwrap_or_default();
                 let status = format!("HTTP {}", head.status);
                 let detail = problem["detail"].as_str().unwrap_or(&status);
-                return Err(refused(&grant, reason, detail, header("epoch-call")));
+                let refusal = refused(reason, detail, header("epoch-call"));
+                return Err(follow(&grant, epoch, refusal).await);
             }
-            if header("idempotent-replayed").is_some() {
-                let replay = Replay {
-                    // Recognise a replayed failure by `epoch-detail`, not by `epoch-outcome`. The
-                    // gateway also sets `epoch-outcome` on an error that the upstream API itself
-                    // has replayed.
-                    is_failure: header("epoch-detail").is_some(),
-                    is_guessed: header("epoch-guessed").is_some(),
-                    detail: header("epoch-detail"),
-                };
-                replay.warn(&grant);
+            // Only a replayed failure has this header.
+            if let Some(detail) = header("epoch-detail") {
+                warn_of_failure(&grant, detail);
+            }
+            if header("epoch-step").is_some() {
+                grant
+                    .gateway_calls()
+                    .use_step(header("idempotent-replayed").is_some())?;
             }
             if let Some(location) = head.headers.remove("epoch-location") {
                 head.headers.insert(LOCATION, location);
@@ -159,6 +189,15 @@ where
             Ok(Response::from_parts(head, body))
         })
     }
+}
+
+/// Returns the error for a refused call of this epoch. If the epoch has ended, the grant is lost, or
+/// its step has a new epoch and can send the call again.
+async fn follow(grant: &Grant, epoch: Epoch, refusal: Error) -> Error {
+    if !is_superseded(&refusal) || grant.follow(epoch).await.is_err() {
+        return refusal;
+    }
+    Error::refused(Reason::NotForwarded, "the step has moved to a new epoch")
 }
 
 pub(super) async fn read_json(body: impl Body<Error: Into<BoxError>>) -> Option<Value> {

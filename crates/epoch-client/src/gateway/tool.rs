@@ -3,7 +3,7 @@
 use epoch_core::HolderKey;
 use serde_json::{Map, Value};
 
-use super::{Credentials, Replay, refused};
+use super::{Credentials, is_superseded, refused, warn_of_failure};
 use crate::error::Error;
 use crate::session::Grant;
 
@@ -11,9 +11,11 @@ use crate::session::Grant;
 const PROOF_URL: &str = "https://mcp.invalid/";
 
 impl Grant {
-    /// Returns the `_meta` for one call of `tool` through a gateway: the current certificate, and a
-    /// proof of possession if you give the holder's key. Send it only to a gateway, and do not log
-    /// it.
+    /// Returns the `_meta` for one call of `tool` through a gateway: the current certificate, the
+    /// grant's task or step, and a proof of possession if you give the holder's key. Send it only
+    /// to a gateway, and do not log it.
+    ///
+    /// If a call gets no answer, repeat it only in a step, or under an `epochd/intent`.
     ///
     /// # Errors
     /// Fails if the grant is lost.
@@ -28,29 +30,37 @@ impl Grant {
         if let Some(proof) = shown.proof {
             meta.insert("epochd/proof".to_owned(), proof.into());
         }
+        if let Some((kind, intent)) = shown.block {
+            meta.insert(format!("epochd/{kind}"), intent.as_str().into());
+        }
         Ok(meta)
     }
 
     /// Looks for a gateway's refusal in the `result` of a tool call under this grant. A tool's own
-    /// error is not a refusal. This logs a warning if the gateway replayed a failure, or replayed a
-    /// call whose intent it has guessed.
+    /// error is not a refusal. This logs a warning if the gateway replayed a failure. Call it
+    /// once for each result.
     ///
     /// # Errors
-    /// Returns the gateway's refusal. After `EPOCH_SUPERSEDED` the grant is lost.
+    /// Returns the gateway's refusal, or `INTENT_REUSED` for a step's second unnamed write. After
+    /// `EPOCH_SUPERSEDED` the grant is lost, unless it is a step that can [follow](Self::follow).
     pub fn check_tool_result(&self, result: &Value) -> Result<(), Error> {
         let meta = |key: &str| result["_meta"][key].as_str();
-        if result["_meta"]["epochd/replayed"] == true {
-            let replay = Replay {
-                is_failure: meta("epochd/outcome") == Some("failed"),
-                is_guessed: result["_meta"]["epochd/guessed"] == true,
-                detail: meta("epochd/detail"),
-            };
-            replay.warn(self);
+        let is_replay = result["_meta"]["epochd/replayed"] == true;
+        if let Some(detail) = meta("epochd/detail").filter(|_| is_replay) {
+            warn_of_failure(self, detail);
+        }
+        if meta("epochd/step").is_some() {
+            self.gateway_calls().use_step(is_replay)?;
         }
         let Some(reason) = meta("epochd/reason") else {
             return Ok(());
         };
         let detail = meta("epochd/detail").unwrap_or("it gave no detail");
-        Err(refused(self, reason, detail, meta("epochd/call")))
+        let refusal = refused(reason, detail, meta("epochd/call"));
+        // A step may have moved on from the refused epoch, which the result does not name.
+        if is_superseded(&refusal) && self.step().is_none() {
+            self.superseded();
+        }
+        Err(refusal)
     }
 }

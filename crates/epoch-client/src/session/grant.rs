@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::handle::Session;
 use super::{give_back, refresh};
 use crate::error::Error;
+use crate::gateway::GatewayCalls;
 use crate::loss::GrantLoss;
 use crate::session_state::certificate::CurrentCertificate;
 use crate::session_state::grant::{GrantIdentity, GrantKey, GrantOptions, SharedGrant};
@@ -43,6 +44,7 @@ struct GrantOwner {
     kept: AtomicBool,
     /// Set if a step has resumed the grant. `shared` is then the step's first epoch.
     step: OnceLock<Arc<SharedStep>>,
+    gateway_calls: GatewayCalls,
 }
 
 impl Grant {
@@ -87,6 +89,7 @@ impl Grant {
             shared,
             kept: AtomicBool::new(false),
             step: OnceLock::new(),
+            gateway_calls: GatewayCalls::default(),
         });
         registry.insert(&handle.shared, Arc::<GrantOwner>::downgrade(&handle));
         drop(registry);
@@ -268,6 +271,10 @@ impl Grant {
     /// Its [`lost_token`](Self::lost_token) still signals the loss.
     pub fn keep(self) {
         self.handle.kept.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn gateway_calls(&self) -> &GatewayCalls {
+        &self.handle.gateway_calls
     }
 
     /// Marks the grant as lost because a resource has refused it permanently. The cluster has not

@@ -67,6 +67,7 @@ pub(crate) async fn wrap(
     let logging = tokio::spawn(relay_log(log));
     let pipes = Pipes::new(server.stdin.take());
     let mut relaying = tokio::spawn(Arc::clone(&pipes).relay(output, settings.body_bytes_max()));
+    let run = RunFolder::find(settings.certificate_file.as_deref());
     let wrapper = Wrapper {
         settings,
         gate,
@@ -76,8 +77,8 @@ pub(crate) async fn wrap(
         calls: TaskTracker::new(),
         tasks: Arc::default(),
         front,
-        run: RunFolder::find(settings.certificate_file.as_deref()),
-        block: run_folder::block(),
+        block: run_folder::block(run.as_ref()),
+        run,
     };
     // A closed tracker still accepts tasks. Closing it only makes `wait` return whenever the
     // tracker is empty.

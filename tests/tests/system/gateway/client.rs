@@ -11,6 +11,7 @@ use axum::Router;
 use axum::response::Redirect;
 use axum::routing::{any, post};
 use epoch_client::{Error, GatewayLayer, GatewayService, Grant, HolderKey, OpenOptions, Reason};
+use epoch_client::{Step, StepNumber};
 use epoch_launcher::gateway::LocalGateway;
 use epoch_tests::binaries::binary;
 use epoch_tests::cluster::Cluster;
@@ -237,5 +238,98 @@ async fn a_tool_call_carries_certificate_and_proof_and_a_late_one_is_an_error() 
         );
     }
     assert_eq!(*senders.lock().await, ["new"]);
+    fixture.cluster.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn an_unnamed_write_that_got_no_answer_is_not_sent_again() -> Result<()> {
+    let (api, mails) = mail_api();
+    let mut fixture = Fixture::start(&[], api).await?;
+    let http = http(&fixture.layer(&fixture.grant().await?)?)?;
+    for _ in 0..2 {
+        http.clone().oneshot(fixture.mail("answered")?).await?;
+    }
+    let slow = tokio::spawn(http.clone().oneshot(fixture.mail("slow")?));
+    eventually!(mails.sent.lock().await.len() == 3);
+    slow.abort();
+    ensure!(slow.await.is_err());
+    mails.finish.notify_one();
+    let again = http.oneshot(fixture.mail("slow")?);
+    assert_eq!(reason(again.await), Some(Reason::CallInDoubt));
+    assert_eq!(*mails.sent.lock().await, ["answered", "answered", "slow"]);
+    fixture.cluster.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn under_a_task_an_unnamed_write_is_refused() -> Result<()> {
+    let (api, mails) = mail_api();
+    let mut fixture = Fixture::start(&[], api).await?;
+    let attempt = epoch_client::TaskAttempt {
+        task: "job".parse()?,
+        number: 1.try_into()?,
+    };
+    let options = OpenOptions::new(Duration::from_secs(3_600));
+    let client = fixture.cluster.library_client()?;
+    let session = client
+        .open_attempt(&"worker".parse()?, options, attempt)
+        .await?;
+    let grant = session.acquire(&SCOPE.parse()?).await?;
+    let unnamed = http(&fixture.layer(&grant)?)?.oneshot(fixture.mail("unnamed")?);
+    assert_eq!(reason(unnamed.await), Some(Reason::IntentRequired));
+    ensure!(grant.tool_meta(TOOL, None)?.contains_key("epochd/task"));
+    example::send_mail(&fixture.gateway.url(""), &grant, "named").await?;
+    assert_eq!(*mails.sent.lock().await, ["named"]);
+    fixture.cluster.unharmed()
+}
+
+/// Runs two attempts of one step, each of which repeats its unnamed write.
+async fn write_in_two_attempts(
+    fixture: &Fixture,
+    write: impl AsyncFn(&Grant) -> Result<Option<Reason>>,
+) -> Result<()> {
+    let client = fixture.cluster.library_client()?;
+    let options = OpenOptions::new(Duration::from_secs(3_600));
+    let session = client
+        .open_session_with(&"worker".parse()?, options)
+        .await?;
+    let handle = session.acquire(&SCOPE.parse()?).await?.detach().await?;
+    for _attempt in 0..2 {
+        let grant = client
+            .resume_step(&handle, Step::new(StepNumber::FIRST))
+            .await?;
+        assert_eq!(write(&grant).await?, None);
+        assert_eq!(write(&grant).await?, Some(Reason::IntentReused));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn a_step_sends_its_unnamed_request_once() -> Result<()> {
+    let (api, mails) = mail_api();
+    let mut fixture = Fixture::start(&[], api).await?;
+    write_in_two_attempts(&fixture, async |grant| {
+        let sent = http(&fixture.layer(grant)?)?.oneshot(fixture.mail("once")?);
+        Ok(reason(sent.await))
+    })
+    .await?;
+    assert_eq!(*mails.sent.lock().await, ["once"]);
+    fixture.cluster.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn a_step_makes_its_unnamed_tool_call_once() -> Result<()> {
+    let (server, senders) = mail_tool::server();
+    let mut fixture = Fixture::start(&["--mcp"], server).await?;
+    let url = fixture.gateway.url("/mcp");
+    write_in_two_attempts(&fixture, async |grant| {
+        let result = mail_tool::call(&url, "once", grant.tool_meta(TOOL, None)?).await?;
+        Ok(reason(grant.check_tool_result(&result)))
+    })
+    .await?;
+    assert_eq!(*senders.lock().await, ["once"]);
     fixture.cluster.unharmed()
 }

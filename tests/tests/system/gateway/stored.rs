@@ -115,6 +115,16 @@ async fn a_job_that_is_retried_across_the_upgrade_from_format_4_has_one_effect()
         Some(CHARGE)
     );
     assert_eq!(site.upstream.count("charge"), 1);
+
+    // An older gateway that shares the file can no longer record a guess.
+    let guess = "INSERT INTO epoch_guess VALUES ('scope', 'stem', 1, 1, 1, NULL, 0)";
+    let refusal = rusqlite::Connection::open(&site.ledger)?
+        .execute_batch(guess)
+        .unwrap_err();
+    assert!(
+        refusal.to_string().contains("Remove {digest} from routes"),
+        "{refusal}"
+    );
     site.unharmed()
 }
 

@@ -19,12 +19,15 @@ use crate::settings::variable;
 /// boot clock.
 const FORMAT: &str = "epoch-lease-1";
 
-/// The task or step under which `epochctl run` has started its command.
-pub(super) fn block() -> Block {
+/// The task or step under which `epochctl run` has started its command. If the MCP client has not
+/// passed the variables on, the files in the `run`'s folder tell.
+pub(super) fn block(run: Option<&RunFolder>) -> Block {
+    let read = |name| fs::read_to_string(run?.lease.with_file_name(name)).ok();
     let task = variable("EPOCH_TASK_INTENT");
+    let step = task.clone().filter(|_| variable("EPOCH_STEP").is_some());
     Block {
-        step: task.clone().filter(|_| variable("EPOCH_STEP").is_some()),
-        task,
+        step: step.or_else(|| read("step")),
+        task: task.or_else(|| read("task")),
         is_unanswered: false,
     }
 }

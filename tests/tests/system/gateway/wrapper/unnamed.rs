@@ -1,8 +1,12 @@
 //! This file tests an unchanged agent's writes, to which no rule gives an intent id.
 
+use std::fs;
+
 use anyhow::Result;
+use epoch_tests::binaries::binary;
 use epoch_tests::eventually;
 use serde_json::{Value, json};
+use tokio::process::Command;
 
 use super::harness::{SCOPE, Wrapper, reason, request, tool};
 use crate::gateway::naming::task_intent;
@@ -109,5 +113,35 @@ async fn a_step_has_one_unnamed_write() -> Result<()> {
         }
         grant = site.successor(&grant).await?;
     }
+    site.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn the_wrapper_knows_its_task_although_the_client_drops_the_variables() -> Result<()> {
+    let mut site = Site::sqlite().await?;
+    let wrapper = site.command("stdio --scope-prefix jobs/")?.into_std();
+    let mut run = Command::new(fs::canonicalize(binary("epochctl")?)?);
+    run.args([
+        "run",
+        SCOPE,
+        "--holder=agent",
+        "--task=job",
+        "--attempt=1",
+        "--",
+    ]);
+    run.args(["env", "-u", "EPOCH_TASK_INTENT", "-u", "EPOCH_LEASE_FILE"]);
+    run.arg(wrapper.get_program()).args(wrapper.get_args());
+    run.envs(
+        wrapper
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    run.env("TMPDIR", site.cluster.path());
+    let mut wrapper = Wrapper::start(&site, run).await?;
+    assert_eq!(
+        reason(&wrapper.ask(&tool("send")).await?),
+        "INTENT_REQUIRED"
+    );
     site.unharmed()
 }

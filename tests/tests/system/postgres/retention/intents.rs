@@ -63,6 +63,25 @@ async fn a_failure_lasts_as_long_as_an_intent() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+async fn an_older_gateway_can_neither_guess_nor_erase_an_intent() -> Result<()> {
+    let db = Database::new().await?;
+    let named = begin_call("call", 1);
+    let guessed = named.replace("'replays_failures', true", "'stem', 'stem'");
+    let refusal = guessed.replace("->> 'begun' = 'in_flight'", "#>> '{refused,message}'");
+    let message = db.write(&refusal).await;
+    assert!(message.contains("Remove {digest} from routes"), "{message}");
+
+    assert_eq!(db.write(&named).await, "t");
+    db.run(&finish_call("call", DONE)).await?;
+    db.app
+        .batch_execute("SELECT epoch_guard.fail_intent('call', 'call', 'outcome', false)")
+        .await?;
+    assert_eq!(db.write(&named).await, "f");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn an_id_is_used_again_while_a_sweep_deletes_it() -> Result<()> {
     let db = Database::new().await?;
     for level in LEVELS {
