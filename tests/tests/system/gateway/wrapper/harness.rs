@@ -160,12 +160,12 @@ impl Wrapper {
 
     pub(super) async fn round_trip(&mut self, request: &Value) -> Result<()> {
         let received = self.forward(request).await?;
-        self.answer(&received).await
+        self.answer(request, &received).await
     }
 
     /// Answers as the server, and reads the response as the client.
-    pub(super) async fn answer(&mut self, request: &Value) -> Result<()> {
-        self.finish(request).await?;
+    pub(super) async fn answer(&mut self, request: &Value, received: &Value) -> Result<()> {
+        self.finish(received).await?;
         let response: Value = next_line(&mut self.output).await?.parse()?;
         assert_eq!(response["id"], request["id"], "{response}");
         Ok(())

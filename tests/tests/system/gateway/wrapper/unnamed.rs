@@ -62,7 +62,7 @@ async fn the_repetition_of_an_unanswered_write_is_refused() -> Result<()> {
         reason(&wrapper.ask(&call("silent", 6)).await?),
         "CALL_IN_DOUBT"
     );
-    wrapper.answer(&running).await?;
+    wrapper.answer(&call("silent", 5), &running).await?;
 
     for (name, id) in [("cancelled", 7), ("crossed", 8), ("silent", 9)] {
         assert_eq!(
