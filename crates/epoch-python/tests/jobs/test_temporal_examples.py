@@ -26,7 +26,7 @@ async def test_workflows_that_read_and_then_write_lose_no_update(site: Site) -> 
     url = os.environ["DATABASE_URL"]
     with (
         epochd.connect() as client,
-        client.grant("counters/c") as g,
+        client.grant("counters/c", barriers=[]) as g,
         psycopg.connect(url) as db,
         g.transaction(db),
     ):

@@ -32,7 +32,7 @@ pytestmark = pytest.mark.usefixtures("site")
 
 
 async def require_fenced(stage: RunStage, site: Site, zombie: Step) -> None:
-    with pytest.raises(epochd.GrantLost):
+    with pytest.raises(epochd.Superseded):
         await stage.write(zombie, "zombie")
     assert site.refusals(stage.scope) == ["EPOCH_SUPERSEDED"]
 
@@ -73,7 +73,7 @@ async def test_a_reset_run_goes_on_under_a_new_epoch(site: Site, after_steps: in
                 (await stage.step("read")).end()
             a, b = await stage.step("a"), await stage.step("b")
             assert a.grant.epoch == b.grant.epoch > zombie.grant.epoch
-            with pytest.raises(epochd.AttemptReplaced):
+            with pytest.raises(epochd.Superseded):
                 await stage.write(zombie, "zombie")
             zombie = a
         await stage.write(a, "new")

@@ -21,7 +21,7 @@ slow = pytest.mark.slow
 
 async def require_refused(stage: RunStage, site: Site, stuck: Step) -> None:
     earlier = site.refusals(stage.scope)
-    with pytest.raises(epochd.GrantLost):
+    with pytest.raises(epochd.Superseded):
         await stage.write(stuck, "late")
     assert site.refusals(stage.scope) == [*earlier, "EPOCH_SUPERSEDED"]
 
