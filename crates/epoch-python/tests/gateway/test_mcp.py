@@ -102,8 +102,9 @@ def test_a_client_that_knows_no_epochs_is_fenced_by_the_certificates_file(
             write = {"name": "write_file", "arguments": {"path": path, "content": content}}
             read = {"name": "read_text_file", "arguments": {"path": path}}
             _, (written, text) = npm_calls(stage, target, "legacy", [write, read])
-            assert written.get("isError", False) == (grant is former)
-            assert text["content"][0]["text"] == "current"
+            for result in (written, text):
+                assert result.get("isError", False) == (grant is former)
+            assert (stage.folder / "report").read_text() == "current"
 
 
 @in_event_loop

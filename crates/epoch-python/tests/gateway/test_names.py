@@ -106,6 +106,17 @@ def test_a_request_that_got_no_connection_is_not_in_doubt(
         assert not g._lease.gateway_calls.unanswered
 
 
+def test_a_barrier_names_its_task(client: epochd.Client, stage: Stage) -> None:
+    """The gateway needs that to let a retry pass the call that its task has left in doubt."""
+    recorder, job = stage.api(), new_job()
+    with client.grant(job, task=job, attempt=1) as g:
+        name = g.task_intent()
+    retry = client.grant(job, task=job, attempt=2, barriers=[epochd.Gateway(recorder.url)])
+    with pytest.raises(epochd.UsageError, match="without a receipt"), retry:
+        pytest.fail("the block has begun")
+    assert recorder.seen[0]["Epoch-Task"] == name
+
+
 @pytest.mark.parametrize("second", ["ada", "grace"])
 def test_a_step_names_one_write(
     client: epochd.Client, stage: Stage, http: Http, handle: str, second: str

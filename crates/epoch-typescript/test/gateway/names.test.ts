@@ -87,6 +87,18 @@ test('a request that got no connection is not in doubt', async () => {
   assert.deepEqual(seen, ['POST /mail']);
 });
 
+test("a barrier names its task, so that a retry can pass the task's own call in doubt", async () => {
+  let sent: string | null = null;
+  const watched = new Gateway(shop.url, {
+    fetch(to, init) {
+      sent = new Headers(init?.headers).get('epoch-task');
+      return fetch(to, init);
+    },
+  });
+  const name = await client.withGrant(job, { task: job, attempt: 1, barriers: [watched] }, (g) => g.taskIntent());
+  assert.equal(sent, name);
+});
+
 for (const second of ['/mail', '/another']) {
   test(`a step names one write, and refuses ${second} as its second`, async () => {
     const handle = await client.withGrant(job, (g) => g.detach());
