@@ -33,8 +33,8 @@ export async function endingOf(lease: Lease, error: unknown): Promise<unknown> {
  * If the step succeeded, the model would repeat the call in another step, as a new action.
  */
 export function requireAnswers(lease: Lease): void {
-  const [tool] = lease.gatewayCalls.unanswered.values() ?? [];
-  if (tool === undefined || !lease.isStep) return;
+  const [tool] = lease.gatewayCalls.awaited.values();
+  if (tool === undefined) return;
   const message =
     `the step's call of the tool ${JSON.stringify(tool)} got no answer, and may still run; ` +
     "retry the step, and raise the call's time-out if this recurs";
