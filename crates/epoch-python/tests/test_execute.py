@@ -240,7 +240,7 @@ async def test_a_statement_that_fails_or_is_never_sent_leaves_no_intent_and_no_d
         await settle(g, db.connection)
         for sql, params, words in failures:
             with pytest.raises(psycopg.Error, match=words):
-                await done(g.execute(db.connection, sql, params, intent="one"))
+                await done(g.execute(db.connection, sql, params, intent="one", payload=""))
         result = await done(g.execute(db.connection, INSERT, [report_id, "a"], intent="one"))
         assert not db.connection.autocommit
     assert (result.replayed, g.committed, g.in_doubt) == (False, 1, 0)

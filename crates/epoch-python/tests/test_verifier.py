@@ -227,9 +227,7 @@ class Resource(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def resource(monkeypatch: pytest.MonkeyPatch) -> Iterator[epochd.Gateway]:
-    # A gateway makes every later loss in this process a `Superseded`, which other tests would see.
-    monkeypatch.setattr("epochd._gateway.http.note_gateway", lambda: None)
+def resource() -> Iterator[epochd.Gateway]:
     Resource.verifier, Resource.fences = epochd.Verifier(), {}
     with HTTPServer(("127.0.0.1", 0), Resource) as server:
         threading.Thread(target=server.serve_forever, args=[0.01]).start()
