@@ -3,22 +3,24 @@
 //!
 //! `epochd dev` reads these requests from its standard input, so only its parent can make them.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write as _};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use epoch_core::{Epoch, Holder, OpenId, RequestId, Scope};
-use epochd_machine::commands::{Acquire, ClearTask, Close, EndDelay, Expire, Open, WriteRecord};
-use epochd_machine::{
-    Command, GrantTerms, INTENTS_KEPT, IntentDigest, Outcome, TTL_MS_MAX, Ttl, Wait,
+use epoch_core::{Holder, OpenId, RequestId, Scope};
+use epochd_machine::commands::{
+    Acquire, ClearTask, Close, EndDelay, Expire, Open, Sweep, WriteRecord,
 };
+use epochd_machine::{Command, GrantTerms, Outcome, RecordTtl, TTL_MS_MAX, Ttl, Wait};
 use epochd_node::Node;
-use futures::future::try_join_all;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::server::Server;
+
+/// The shortest lifetime of a record.
+const RECORD_TTL_MS: u64 = 1_000;
 
 /// One line of JSON.
 #[derive(Debug, Deserialize)]
@@ -50,9 +52,6 @@ pub(super) async fn serve(servers: &[Server]) -> Result<()> {
 
 #[derive(Debug, Default)]
 struct TestControl {
-    /// For each record, the epoch under which a reset last erased it. The state cannot show which
-    /// records are already erased, because a removed record still has a row there.
-    erased: BTreeMap<Scope, Epoch>,
     /// The log index after the last reset.
     reset_at: u64,
 }
@@ -117,27 +116,30 @@ impl TestControl {
             };
             apply(leader, clear.into()).await?;
         }
-        for scope in self.written_records(leader) {
-            let epoch = erase_record(leader, &scope).await?;
-            self.erased.insert(scope, epoch);
+        for scope in remembered_records(leader) {
+            erase_record(leader, &scope).await?;
+        }
+        // A deleted record that has named intents lasts until its lifetime ends in replicated time.
+        if !remembered_records(leader).is_empty() {
+            tokio::time::sleep(Duration::from_millis(RECORD_TTL_MS + 1)).await;
+            apply(leader, Sweep.into()).await?;
         }
         let index = leader.state.read().index();
         Ok(std::mem::replace(&mut self.reset_at, index) != index)
     }
-
-    fn written_records(&self, leader: &Node) -> Vec<Scope> {
-        let state = leader.state.read();
-        state
-            .records()
-            .filter(|(scope, record)| self.erased.get(*scope) != Some(&record.epoch))
-            .map(|(scope, _)| scope.clone())
-            .collect()
-    }
 }
 
-/// Deletes a record repeatedly, each time with a new intent id, until the record no longer
-/// remembers any intent id that the test used.
-async fn erase_record(leader: &Node, scope: &Scope) -> Result<Epoch> {
+/// The scopes whose records have a value, or replay an intent.
+fn remembered_records(leader: &Node) -> Vec<Scope> {
+    let state = leader.state.read();
+    let scopes = state.records().map(|(scope, _)| scope.clone());
+    scopes
+        .filter(|scope| state.record(scope).is_some())
+        .collect()
+}
+
+/// Gives a record the shortest lifetime, and deletes it. Its intents end with that lifetime.
+async fn erase_record(leader: &Node, scope: &Scope) -> Result<()> {
     let open = Command::Open(Open {
         open_id: OpenId(Uuid::new_v4()),
         holder: Holder::parse("reset")?,
@@ -161,21 +163,24 @@ async fn erase_record(leader: &Node, scope: &Scope) -> Result<Epoch> {
     let Outcome::Granted { grant, .. } = apply(leader, acquire).await? else {
         bail!("{scope} was not granted");
     };
-    let delete = || {
-        let id = Uuid::new_v4().into_bytes();
-        Command::WriteRecord(WriteRecord {
-            scope: scope.clone(),
-            session,
-            epoch: grant.epoch,
-            value: None,
-            expected_revision: None,
-            intent: Some(IntentDigest { id, payload: id }),
-            is_call_id: false,
-            ttl: None,
-            request_id: None,
-        })
+    let delete = WriteRecord {
+        scope: scope.clone(),
+        session,
+        epoch: grant.epoch,
+        value: None,
+        expected_revision: None,
+        intent: None,
+        is_call_id: false,
+        ttl: None,
+        request_id: None,
     };
-    try_join_all((0..INTENTS_KEPT).map(|_| apply(leader, delete()))).await?;
+    let put = WriteRecord {
+        value: Some(epochd_machine::Value::new(&[])?),
+        ttl: Some(RecordTtl::from_ms(RECORD_TTL_MS)?),
+        ..delete.clone()
+    };
+    apply(leader, put.into()).await?;
+    apply(leader, delete.into()).await?;
     apply(
         leader,
         Command::Close(Close {
@@ -184,7 +189,7 @@ async fn erase_record(leader: &Node, scope: &Scope) -> Result<Epoch> {
         }),
     )
     .await?;
-    Ok(grant.epoch)
+    Ok(())
 }
 
 async fn apply(leader: &Node, command: Command) -> Result<Outcome> {

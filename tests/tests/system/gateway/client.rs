@@ -279,7 +279,7 @@ async fn under_a_task_an_unnamed_write_is_refused() -> Result<()> {
     let unnamed = http(&fixture.layer(&grant)?)?.oneshot(fixture.mail("unnamed")?);
     assert_eq!(reason(unnamed.await), Some(Reason::IntentRequired));
     ensure!(grant.tool_meta(TOOL, None)?.contains_key("epochd/task"));
-    example::send_mail(&fixture.gateway.url(""), &grant, "named").await?;
+    example::send_mail(&fixture.gateway.url(""), &grant, "job-1", "named").await?;
     assert_eq!(*mails.sent.lock().await, ["named"]);
     fixture.cluster.unharmed()
 }
