@@ -91,14 +91,19 @@ async fn the_folders_and_the_backup_open_whole_and_are_raised() -> Result<()> {
         assert_eq!(ended[0]["cause"], "revoked");
     }
 
-    // A grant from before the raise can be resumed, and then has the next epoch.
+    // A grant from before the raise can be resumed, once it is the only one of its session.
     let tenant = token(&cluster, "team-a.token")?;
-    let grant = &held[1];
+    let client = cluster.client(1)?.with_token(Some(&tenant));
+    let (grant, others) = held.split_first().context("no held grant")?;
+    for other in others {
+        let (scope, session) = (text(other, "scope")?, text(other, "session_id")?);
+        let epoch = number(other, "epoch")?;
+        client.release(scope, session, epoch).await?.ok()?;
+    }
     let resume = json!({
         "scope": grant["scope"], "session_id": grant["session_id"], "epoch": grant["epoch"],
         "request_id": 1, "step": 1,
     });
-    let client = cluster.client(1)?.with_token(Some(&tenant));
     let resumed = client.post("/v1/resume", &resume).await?.ok()?;
     ensure!(number(&resumed["grant"], "epoch")? > number(grant, "epoch")?);
     restored.unharmed()?;
