@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, nullcontext
+from contextlib import ExitStack, closing, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +14,7 @@ import pytest
 from databases import Database, done, engine_of, entered, insert
 from psycopg_pool import ConnectionPool
 from servers import Servers
-from support import former_grant, in_event_loop
+from support import epochctl, former_grant, holder_of, in_event_loop
 from test_execute import round_trips, wait_until_blocked
 from test_postgres import STEPS, install
 
@@ -25,6 +25,10 @@ Db = psycopg.Connection[Any]
 
 def refused() -> Any:
     return pytest.raises(epochd.UsageError, match='no barrier.*upgrade step "Name the barriers"')
+
+
+def unnamed() -> Any:
+    return pytest.raises(epochd.UsageError, match='each step.*upgrade step "Name the barriers"')
 
 
 @pytest.fixture
@@ -201,11 +205,57 @@ def test_a_lost_grant_reports_its_loss_and_not_the_barrier(
         former_grant(client, scope).execute(db, "SELECT")
 
 
-def test_each_step_needs_a_barrier_of_its_own(client: epochd.Client, db: Db, scope: str) -> None:
+def test_each_step_needs_a_barrier_of_its_own(
+    client: epochd.Client, db: Db, scope: str, tmp_path: Path
+) -> None:
     with client.grant(scope, ttl="1h", barriers=[db]) as g:
         handle = g.detach()
     with client.resume(handle, step=1, barriers=[db]) as g:
         g.execute(db, "SELECT")
-    with client.resume(handle, step=2, beside_from=1) as g, refused():
+    store = epochd.ObjectStore(tmp_path)
+    with client.resume(handle, step=2, beside_from=1, barriers=[store]) as g, refused():
         g.execute(db, "SELECT")
     client.release(handle)
+
+
+def test_a_step_that_only_reads_loses_no_update_to_a_stuck_step(
+    client: epochd.Client, admin: Db, db: Db, database_url: str, scope: str, report_id: str
+) -> None:
+    read = "SELECT body FROM report WHERE id = %s"
+    write = "UPDATE report SET body = %s WHERE id = %s"
+    with client.grant(scope, ttl="1h", barriers=[db]) as g:
+        g.execute(db, insert("report", report_id, "0"))
+        handle = g.detach()
+    with client.resume(handle, step=1, barriers=[db]) as g:
+        stuck, epoch = g.certificate, g.epoch
+    added: list[int] = []
+
+    def add_ten(**reading: Any) -> None:
+        with client.resume(handle, step=2, **reading):
+            [(count,)] = admin.execute(read, [report_id]).fetchall()
+        with suppress(psycopg.DatabaseError), psycopg.connect(database_url) as late:
+            late.execute("SELECT epoch_guard.admit(%s, %s)", [stuck, scope])
+            late.execute(write, [1, report_id])
+            late.commit()
+            added.append(1)
+        with client.resume(handle, step=3, barriers=[db]) as g:
+            g.execute(db, write, [str(int(count) + 10), report_id])
+        added.append(10)
+        assert admin.execute(read, [report_id]).fetchall() == [(str(sum(added)),)]
+
+    with unnamed():
+        add_ten()
+    assert epochctl("get", scope)["epoch"] == epoch
+    add_ten(barriers=[db])
+    client.release(handle)
+
+
+def test_a_first_step_names_its_barriers_too(client: epochd.Client, scope: str) -> None:
+    with unnamed(), client.grant(scope, ttl="1h") as g:
+        g.detach()
+    assert holder_of(scope) is None
+    with client.grant(scope, ttl="1h", barriers=[]) as g:
+        handle = g.detach()
+    with pytest.raises(epochd.UsageError, match="Number the steps of a run"):
+        client.resume(handle)
+    assert client.release(handle)

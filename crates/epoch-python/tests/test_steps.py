@@ -38,12 +38,12 @@ def test_the_example_holds_its_scope_until_its_last_step(
 ) -> None:
     # The example connects when it is imported, and other tests expect no second open client.
     three_steps = importlib.import_module("three_steps")
-    with psycopg.connect(database_url, autocommit=True) as db, three_steps.client:
+    with psycopg.connect(database_url, autocommit=True) as db, three_steps.pool, three_steps.client:
         handle = three_steps.begin(report_id)
-        with three_steps.client.resume(handle, step=1, barriers=[db]) as g:
+        with three_steps.client.resume(handle, step=1) as g:
             g.execute(db, insert("report", report_id, "draft"))
         for body in ("final", "a retry's text"):
-            three_steps.write(db, handle, 2, report_id, body)
+            three_steps.write(handle, 2, report_id, body)
         assert holder_of(scope) is not None
         three_steps.finish(handle)
         assert holder_of(scope) is None
@@ -83,7 +83,7 @@ def test_only_a_first_step_that_fails_releases(client: epochd.Client, scope: str
     with pytest.raises(KeyError), client.resume(handle, step=1):
         raise KeyError
     with ExitStack() as blocks, pytest.raises(epochd.GrantLost, match="resume the grant's handle"):
-        with epochd.connect() as closing:
+        with epochd.connect(barriers=[]) as closing:
             g = blocks.enter_context(closing.resume(handle, step=1))
         blocks.close()
     assert holder_of(scope) == "tester"

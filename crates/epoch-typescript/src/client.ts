@@ -11,7 +11,7 @@ import { allHolds } from './holds.js';
 import type { ConnectOptions, GrantOptions, ResumeOptions } from './options.js';
 import { listRecords, readRecord, type RecordInfo, type ScopeRecord } from './records.js';
 import { type GrantRequest, requestOf, resumeRequestOf, routeOf, type Settings, settingsOf } from './settings.js';
-import { type Step, stepOf } from './step.js';
+import { requireNamedBarriers, type Step, stepOf } from './step.js';
 import { testHooks } from './test-hooks.js';
 import { checkScope, isGenerator } from './values.js';
 
@@ -69,7 +69,8 @@ export class Client {
    * Continues a detached grant in one step of its run. Throws `GrantLost` if the grant has ended, because this call
    * never acquires. Throws `AttemptReplaced` if the step's retry or a later step has begun.
    *
-   * A retry or a later step takes the next epoch, so guards refuse the attempts before it.
+   * A retry or a later step takes the next epoch, so guards refuse the attempts before it. The step or the client must
+   * give `barriers`, even if the step only reads.
    *
    * The end of an `await using` block, of the client or of the process only stops this step's renewal. To free the
    * scope, call `g.release()` or `client.release(handle)`.
@@ -127,7 +128,9 @@ export class Client {
 
   #resume(handle: string, options: ResumeOptions): Promise<Hold> {
     const step = stepOf(parseHandle(handle), options);
-    return this.#take(resumeRequestOf(step.handle, options, this.#settings), options, step);
+    const request = resumeRequestOf(step.handle, options, this.#settings);
+    requireNamedBarriers(request);
+    return this.#take(request, options, step);
   }
 
   /** Acquires a scope, or resumes it for `step`. */

@@ -233,7 +233,7 @@ export class Grant {
    * `client.release`. Nothing renews the grant until a step resumes it, so the TTL is the longest pause between steps.
    *
    * This object is finished afterwards, and its block ends without an error. Throws `UsageError` if the grant has a
-   * `stallLimit` or a `proof`.
+   * `stallLimit` or a `proof`, or if neither it nor its client gives `barriers`.
    *
    * In a cluster without permissions, anyone who reads the handle can use the grant.
    */

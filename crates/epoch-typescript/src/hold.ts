@@ -14,7 +14,7 @@ import type { Lease } from './lease.js';
 import { Session } from './session.js';
 import type { GrantRequest } from './settings.js';
 import { onAbort, polling } from './signals.js';
-import { runIdOf, type Step } from './step.js';
+import { requireNamedBarriers, runIdOf, type Step } from './step.js';
 import type { ChainDocuments } from './trust-chain.js';
 import { warn } from './warn.js';
 
@@ -255,6 +255,7 @@ export class Hold implements Lease {
     }
     const ending = this.loss() ?? this.gatewayCalls.failure;
     if (ending) throw ending;
+    requireNamedBarriers(request);
     this.#session.isKept = true;
     this.isDetached = true;
     await this.#end('was detached; resume its handle');

@@ -72,6 +72,7 @@ export function requestOf(scope: string, options: GrantOptions, settings: Settin
     signatures: whole('signatures', options.signatures ?? 1, 1, SIGNATURES_MAX),
     proof: Boolean(options.proof),
     barriers: [...new Set([...(settings.barriers ?? []), ...(barriers ?? [])])],
+    namesBarriers: (barriers ?? settings.barriers) !== undefined,
     needsBarriers: (barriers ?? settings.barriers)?.length !== 0,
   };
 }

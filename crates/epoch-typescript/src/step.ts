@@ -55,6 +55,16 @@ export function stepOf(handle: Handle, options: ResumeOptions): Step {
   };
 }
 
+/** Applies to each step of a run. The check at a write would miss a step that only reads. */
+export function requireNamedBarriers({ namesBarriers }: { namesBarriers: boolean }): void {
+  if (namesBarriers) return;
+  throw new UsageError(
+    'each step of a run must name its barriers, or an earlier step or holder could write after its reads; give ' +
+      "connect(), the block or Temporal's plugin barriers: [pool], or barriers: [] if the run reads only inside " +
+      `guarded transactions ${upgradeStep('Name the barriers')}`,
+  );
+}
+
 /** Returns the step's request. With `follow`, the request changes nothing in the cluster. */
 export function resumeCall(step: Step, { follow }: { follow: boolean }): Call {
   const { scope, sessionId, epoch, audience, signatures } = step.handle;

@@ -13,7 +13,15 @@ from ._calls import awaitable
 from ._cluster import Cluster
 from ._errors import UsageError, translated, upgrade_step
 from ._hold import Hold
-from ._lease import Lease, leases_of, release, release_async, wait_for_all, wait_for_all_async
+from ._lease import (
+    Lease,
+    leases_of,
+    release,
+    release_async,
+    require_named_barriers,
+    wait_for_all,
+    wait_for_all_async,
+)
 from ._records import ClientRecords
 from ._session import RELEASE_SECONDS, undos_of
 from ._settings import Duration, GrantArguments, Path, Settings, Step, position, seconds, text
@@ -184,7 +192,8 @@ class Client(ClientRecords):
         step, and is the same in each retry. `attempt` counts the step's tries, and defaults to the
         enclosing attempt's number. A retry or a later step takes the next epoch and raises its
         `barriers`, as in `grant`, so that the guards refuse a stuck attempt. That attempt's block
-        raises `AttemptReplaced`, and so does a late resume.
+        raises `AttemptReplaced`, and so does a late resume. The step or the client must give
+        `barriers`, even if the step only reads.
 
         Steps from the position `beside_from` on may run side by side with this one, except for
         those in `given_up`. They follow each other to new epochs. `holder` renames the holder.
@@ -253,11 +262,13 @@ class Client(ClientRecords):
 
     def _hold(self, arguments: GrantArguments, given: Attempt | None, barriers: object) -> Hold:
         own = barrier_targets(barriers)
-        waives_barriers = (self._barriers if own is None else own) == []
+        named = self._barriers if own is None else own
+        if arguments.step is not None:
+            require_named_barriers(named)
 
         def new_lease() -> Lease:
             attempt = attempt_of_grant(given, self._attempt)
-            return Lease(self._open_cluster(), arguments, attempt, waives_barriers=waives_barriers)
+            return Lease(self._open_cluster(), arguments, attempt, barriers=named)
 
         targets = {id(target): target for target in (*(self._barriers or ()), *(own or ()))}
         return Hold(new_lease, list(targets.values()))

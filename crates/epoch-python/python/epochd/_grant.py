@@ -121,7 +121,7 @@ class Grant(GrantRecords):
 
         The next step must resume the grant within its `ttl`, and the last one passes the handle to
         `Client.release`. If this block raises, it releases the scope after all. A grant with a
-        `stall_limit` or a `proof` cannot be detached.
+        `stall_limit` or a `proof` cannot be detached. The grant or its client must give `barriers`.
         """
         return self._lease.detach()
 

@@ -26,6 +26,7 @@ from ._errors import (
     ScopeHeld,
     UsageError,
     translated,
+    upgrade_step,
 )
 from ._gateway.block_calls import BlockCalls
 from ._intents import IntentUse, block_numbers, is_task_intent
@@ -65,7 +66,7 @@ class Lease:
         arguments: GrantArguments,
         attempt: Attempt | None,
         *,
-        waives_barriers: bool,
+        barriers: list[object] | None,
     ) -> None:
         refuse_eventlet()
         if attempt is not None:
@@ -78,7 +79,8 @@ class Lease:
         self.cluster = cluster
         self.arguments = arguments
         #: Whether the application reads only inside guarded transactions, and so needs no barrier.
-        self.waives_barriers = waives_barriers
+        self.waives_barriers = barriers == []
+        self._named_barriers = barriers
         #: Whether the block's retry may get another task, as a local activity's can on Temporal.
         self.has_unstable_task = False
         self._number = next(block_numbers)
@@ -317,6 +319,7 @@ class Lease:
         self.check()
         with translated():
             handle = self._session.native.handle()
+        require_named_barriers(self._named_barriers)
         self._detaches = True
         return handle
 
@@ -573,6 +576,17 @@ class Lost:
 
     def __repr__(self) -> str:
         return f"<epochd.Lost {self.is_set()}>"
+
+
+def require_named_barriers(barriers: list[object] | None) -> None:
+    """Applies to each step of a run. The check at a write would miss a step that only reads."""
+    if barriers is None:
+        raise UsageError(
+            "each step of a run must name its barriers, or an earlier step or holder could write "
+            "after its reads; give connect(), the block or Temporal's plugin barriers=[the pool], "
+            "or barriers=[] if the run reads only inside guarded transactions "
+            f"{upgrade_step('Name the barriers')}"
+        )
 
 
 def _in_attempt(arguments: GrantArguments, attempt: Attempt) -> GrantArguments:

@@ -7,8 +7,9 @@ import dataclasses
 import multiprocessing
 import time
 from collections.abc import Sequence
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -295,6 +296,37 @@ async def test_blocking_activities_write_after_an_async_barrier(site: Site, is_l
         run = await stage.start(stage.script("a", "b", activity="blocking", is_local=is_local))
         first, second = await run.result()
         assert (first < second, site.bodies("job", stage.id)) == (True, ["a", "b"])
+
+
+@slow
+@in_event_loop
+async def test_each_worker_of_a_block_must_name_the_database(site: Site, tmp_path: Path) -> None:
+    async with run_stage() as stage:
+        named = {"task_queue": stage.queue}
+        cases: list[tuple[Any, dict[str, Any], str, bool]] = [
+            (None, {}, "each step of a run", True),
+            (None, named, "each step of a run", True),
+            ([epochd.ObjectStore(tmp_path)], {}, "no barrier in this database", False),
+        ]
+        for index, (barriers, options, cause, is_final) in enumerate(cases):
+            stage.queue = f"{stage.scope}/{index}"
+            # The first case has no activity, so only the block's start can fail.
+            steps = ["a"] if index else []
+            script = stage.script(*steps, activity="blocking", attempts=1, options=options)
+            with ThreadPoolExecutor(100) as threads:
+                async with Worker(
+                    stage.temporal,
+                    task_queue=stage.queue,
+                    workflows=[Scripted],
+                    activities=[blocking],
+                    activity_executor=threads,
+                    plugins=[EpochdPlugin(barriers=barriers)],
+                    debug_mode=True,
+                ):
+                    failure = await failure_of(await stage.start(script))
+            assert (failure.type, failure.non_retryable) == ("UsageError", is_final)
+            assert cause in failure.message and "Name the barriers" in failure.message
+            assert not (await stage.state())["held"] and not site.bodies("job", stage.id)
 
 
 @slow

@@ -58,7 +58,7 @@ async def main() -> None:
         workflows=[TwoSteps],
         activities=[step],
         max_cached_workflows=0,
-        plugins=[EpochdPlugin()],
+        plugins=[EpochdPlugin(barriers=[])],
     )
     print("ready", json.dumps(IS_NEW), flush=True)
     await worker.run()

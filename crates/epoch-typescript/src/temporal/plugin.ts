@@ -19,7 +19,10 @@ type Barriers = readonly object[] | ((scope: string) => readonly object[] | Prom
 export interface PluginOptions {
   /** The client for the workflows' grants. Default: `connect()`. */
   client?: Client | undefined;
-  /** The barriers that each activity of a block raises besides the client's, or a function of the scope. */
+  /**
+   * The barriers that each activity of a block raises besides the client's, or a function of the scope. If neither the
+   * plugin nor the client names any, the block or its activity fails.
+   */
   barriers?: Barriers | undefined;
 }
 

@@ -11,7 +11,7 @@ import { Proxy } from '../support/proxy.js';
 
 export const nodes = await Nodes.start();
 export const { endpoints } = nodes;
-export const client = connect({ endpoints, ttl: '10m' });
+export const client = connect({ endpoints, ttl: '10m', barriers: [] });
 /** The command that runs the programs, such as `deno run -A`. */
 export const RUNTIME = process.env.EPOCHD_TEST_RUNTIME?.split(' ') ?? [process.execPath];
 
@@ -28,7 +28,7 @@ export const program = (name: string) => fileURLToPath(new URL(`programs/${name}
 
 export async function proxied(t: TestContext, options: ConnectOptions = {}) {
   const proxy = await Proxy.start(t, endpoints[0]);
-  return { proxy, behind: connect({ endpoints: proxy.endpoint, ttl: '10m', ...options }) };
+  return { proxy, behind: connect({ endpoints: proxy.endpoint, ttl: '10m', barriers: [], ...options }) };
 }
 
 /** Waits for the signal's event, without polling the grant. */

@@ -25,7 +25,7 @@ async function detached(options: GrantOptions = {}, by = client) {
 /** Returns a client whose steps get no loss notices, as if they were paused. */
 function unaware() {
   const deaf: Fetch = (url, init) => (url.endsWith('/losses') ? Promise.reject(new Error('cut off')) : fetch(url, init));
-  return connect({ endpoints, fetch: deaf });
+  return connect({ endpoints, fetch: deaf, barriers: [] });
 }
 
 test('handles have the form that all libraries share, and no error quotes one', () => {
@@ -45,7 +45,7 @@ test('each later step has the run at a higher epoch, and only a release ends it'
   const { scope, first, handle } = await detached({ audience: 'billing', task: 'first step', attempt: 1 });
   assert.throws(() => first.check(), { name: 'GrantLost', message: /detached/ });
   await first.release();
-  const other = connect({ endpoints, holder: 'another worker' });
+  const other = connect({ endpoints, holder: 'another worker', barriers: [] });
   const terms = ({ runId, holder, incarnation, certificate }: Grant) => {
     return { runId, holder, incarnation, aud: decodeJwt(certificate).aud };
   };
@@ -152,9 +152,21 @@ test('a resume without its position names the upgrade step, and takes no epoch',
   assert.equal((await stateOf(scope)).epoch, first.epoch);
 });
 
+test('a step that names no barriers is not detached or resumed, and a missing position comes first', async () => {
+  await using plain = connect({ endpoints, ttl: '10m' });
+  const upgrade = { name: 'UsageError', message: /^each step.*"Name the barriers" in the changelog of 0\.3\.0\)$/ };
+  await assert.rejects(plain.withGrant('unnamed', (g) => g.detach()), upgrade);
+  assert.equal(await isHeld('unnamed'), false);
+  const { scope, first, handle } = await detached({ barriers: [] }, plain);
+  await assert.rejects(plain.resume(handle, FIRST), upgrade);
+  await assert.rejects(plain.resume(handle, {} as never), /Number the steps of a run/);
+  assert.equal((await stateOf(scope)).epoch, first.epoch);
+  await plain.withResumed(handle, { step: 1, barriers: [] }, (g) => g.release());
+});
+
 test('a node without steps is named as too old', async () => {
   const older: Fetch = (url, init) => fetch(url.replace('/v1/resume', '/v1/no-resume'), init);
-  const resumed = connect({ endpoints, fetch: older }).resume((await detached()).handle, FIRST);
+  const resumed = connect({ endpoints, fetch: older, barriers: [] }).resume((await detached()).handle, FIRST);
   await assert.rejects(resumed, { reason: 'UNIMPLEMENTED', message: /upgrade the nodes/ });
 });
 
@@ -204,7 +216,7 @@ test("a step's replaced attempt fails its job, even if it has not heard of that,
 for (const keepalive of ['thread', 'timers'] as const) {
   test(`steps beside one that is given up follow without a loss, with keepalive: '${keepalive}'`, async () => {
     const { handle } = await detached();
-    await using own = connect({ endpoints, keepalive });
+    await using own = connect({ endpoints, keepalive, barriers: [] });
     const [givenUp, other] = [await own.resume(handle, beside(1)), await own.resume(handle, beside(2))];
     assert.equal(givenUp.epoch, other.epoch);
     const next = await own.resume(handle, { ...beside(3), givenUp: [1] });
@@ -247,14 +259,15 @@ test("with permissions, a handle is useless without its principal's credential",
   const path = (name: string) => join(secure.folder, name);
   Object.assign(secure.env, { EPOCHCTL_CERT: path('operator.pem'), EPOCHCTL_KEY: path('operator-key.pem') });
   await secure.epochctl('permission', 'grant', 'epochd-user:operator', '--all', '--verbs=operate');
+  const shared = { endpoints: secure.endpoints, ca: path('client-ca.pem'), barriers: [] };
   const clientOf = async (principal: string) => {
     await secure.epochctl('permission', 'grant', principal, '--all', '--verbs=acquire');
     await secure.epochctl('permission', 'token', 'add', principal, '--label=test', `--out=${path(principal)}`);
-    return connect({ endpoints: secure.endpoints, ca: path('client-ca.pem'), tokenFile: path(principal), ttl: '10m' });
+    return connect({ ...shared, tokenFile: path(principal), ttl: '10m' });
   };
   const [owner, other] = [await clientOf('owner'), await clientOf('other')];
   const { handle } = await detached({}, owner);
-  const anonymous = connect({ endpoints: secure.endpoints, ca: path('client-ca.pem') });
+  const anonymous = connect(shared);
   await assert.rejects(anonymous.resume(handle, FIRST), { name: 'Denied' });
   await assert.rejects(other.resume(handle, FIRST), GONE);
   assert.deepEqual([await other.release(handle), await owner.release(handle)], [false, true]);

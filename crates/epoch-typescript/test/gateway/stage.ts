@@ -12,7 +12,7 @@ import { startGatewayWith } from './servers.js';
 export { serve } from './servers.js';
 
 export const cluster = await startCluster();
-export const client = connect({ ttl: '10m' });
+export const client = connect({ ttl: '10m', barriers: [] });
 export const folder = mkdtempSync(join(tmpdir(), 'epochd-gateway-'));
 export const newJob = () => `jobs/${randomUUID()}`;
 export const gatewayFlags = () => [`--ledger=${folder}/${randomUUID()}.db`, '--scope-prefix=jobs/', '--wait=0s'];

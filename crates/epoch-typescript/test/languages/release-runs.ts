@@ -11,7 +11,7 @@ const worker = await Worker.create({
   workflowsPath: fileURLToPath(new URL('release-workflows.js', import.meta.url)),
   activities: { step: () => Promise.resolve(isNew) },
   maxCachedWorkflows: 0,
-  plugins: [epochdPlugin()],
+  plugins: [epochdPlugin({ barriers: [] })],
 });
 console.log(`ready ${String(isNew)}`);
 await worker.run();

@@ -101,9 +101,10 @@ test('a barrier counts only for its own grant, its own step and its own guard', 
   const write = (g: Grant) => g.execute(root, 'SELECT');
   const client = clientWith(t);
   const handle = await client.withGrant(row.scope, { barriers: [root] }, (g) => write(g).then(() => g.detach()));
-  await assert.rejects(client.withResumed(handle, { step: 1 }, write), NO_BARRIER);
+  const barriers = [{ [RAISE_BARRIER]: () => Promise.resolve() }];
+  await assert.rejects(client.withResumed(handle, { step: 1, barriers }, write), NO_BARRIER);
   await client.withResumed(handle, { step: 2, barriers: [root] }, write);
-  await assert.rejects(client.withResumed(handle, { step: 3, besideFrom: 2 }, write), NO_BARRIER);
+  await assert.rejects(client.withResumed(handle, { step: 3, besideFrom: 2, barriers }, write), NO_BARRIER);
   await client.release(handle);
   await assert.rejects(client.withGrant(row.scope, write), NO_BARRIER);
 

@@ -28,6 +28,23 @@ async function run(t: TestContext, db: Db) {
   return { ...row, handle, paths, resume: (options: ResumeOptions) => unaware.resume(handle, options) };
 }
 
+test('a step that only reads loses no update to a stuck step', async (t) => {
+  const db = await opened(t, 'pg');
+  const { id, handle, resume, insert, stored } = await run(t, db);
+  await using plain = connect({ endpoints: nodes.endpoints });
+  const set = (g: Grant, total: number) => g.execute(db.root, `UPDATE report SET body = '${total}' WHERE id = '${id}'`);
+  const stuck = await resume({ step: 1 });
+  await stuck.execute(db.root, insert('0'));
+  const addTen = async (barriers?: object[]) => {
+    const [before] = await plain.withResumed(handle, { step: 2, barriers }, () => stored());
+    const late = await set(stuck, 1).then(() => 1, () => 0);
+    await plain.withResumed(handle, { step: 3, barriers: [db.root] }, (g) => set(g, Number(before) + 10));
+    assert.deepEqual(await stored(), [String(late + 10)]);
+  };
+  await assert.rejects(addTen(), { name: 'UsageError', message: /^each step.*"Name the barriers"/ });
+  await addTen([db.root]);
+});
+
 for (const driver of IS_LONG ? [...DRIVERS, ...ORMS] : ['pg', 'postgres3', 'drizzle/postgres', 'Knex']) {
   for (const [call, write] of Object.entries(WRITES)) {
     if (call === 'transaction' && ORMS.includes(driver)) continue;

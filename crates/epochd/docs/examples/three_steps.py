@@ -1,9 +1,12 @@
 """Three steps under one grant. Each may run in another process."""
 
-import epochd
-import psycopg
+import os
 
-client = epochd.connect()
+import epochd
+from psycopg_pool import ConnectionPool
+
+pool = ConnectionPool(os.environ["DATABASE_URL"], open=True)
+client = epochd.connect(barriers=[pool])
 
 
 def begin(id: str) -> str:
@@ -11,8 +14,8 @@ def begin(id: str) -> str:
         return g.detach()  # the scope stays held
 
 
-def write(db: psycopg.Connection, handle: str, step: int, id: str, body: str) -> None:
-    with client.resume(handle, step=step, barriers=[db]) as g:
+def write(handle: str, step: int, id: str, body: str) -> None:
+    with client.resume(handle, step=step) as g, pool.connection() as db:
         sql = "UPDATE report SET body = %s WHERE id = %s"
         g.execute(db, sql, [body, id], intent=g.task_intent())
 

@@ -42,7 +42,8 @@ class EpochdPlugin(SimplePlugin):
     `client` and `barriers` are for `workflow_grant`. `client` defaults to the process's only open
     client, or else to `epochd.connect()`; a process pool always uses that default. `barriers` are
     the resources that the workflows write to, as for `Client.grant`, or a function that returns
-    them for a scope. Each activity of a block raises them, and the client's, before it runs.
+    them for a scope. Each activity of a block raises them, and the client's, before it runs. If
+    neither the plugin nor the client names any, the block or its activity fails.
     """
 
     def __init__(

@@ -33,7 +33,7 @@ class _Step(NamedTuple):
     grant: StepGrant
     barriers: list[object] | None
     #: In a process pool's child, the databases in which its parent has raised the barriers.
-    fenced_databases: frozenset[str] = frozenset()
+    fenced_databases: frozenset[str] | None = None
 
     def resumed(self, client: Client | None, barriers: list[object] | None) -> Hold:
         named = attempt_of(activity.info())
@@ -137,7 +137,7 @@ async def _fenced_for_child(step: _Step, client: Client | None) -> _Step:
         return step
     with _final_if_hopeless():
         async with step.resumed(client, step.barriers) as grant:
-            return _Step(step.grant, None, frozenset(grant._lease.fenced_databases))
+            return _Step(step.grant, [], frozenset(grant._lease.fenced_databases))
 
 
 def _run_blocking(
@@ -150,9 +150,12 @@ def _run_blocking(
     with ExitStack() as grants:
         for step in steps:
             with _final_if_hopeless():
-                waiver = None if step.barriers else step.barriers
-                grant = grants.enter_context(step.resumed(client, waiver))
-                grant._lease.fenced_databases.update(step.fenced_databases)
+                named: list[object] | None = None if step.barriers is None else []
+                grant = grants.enter_context(step.resumed(client, named))
+                if step.barriers or step.fenced_databases is not None:
+                    # The plugin raises its barriers itself, so the empty list waives nothing.
+                    grant._lease.waives_barriers = False
+                grant._lease.fenced_databases.update(step.fenced_databases or ())
                 _limit_if_local(grant)
                 if loop and step.barriers:
                     # The plugin's barriers may be async, or bound to the worker's thread.

@@ -174,7 +174,7 @@ class Cluster:
     def _retry_step(self, held: GrantArguments) -> None:
         assert held.handle is not None and held.step is not None
         step = held.step
-        with connect(self.endpoints, pin=self.pin) as client:
+        with connect(self.endpoints, pin=self.pin, barriers=[]) as client:
             retry = client.resume(
                 held.handle,
                 step=step.number,

@@ -7,7 +7,7 @@ import { StreamableHTTPClientTransport } from '@modelcontextprotocol/sdk/client/
 import { activityInfo, ApplicationFailure, CompleteAsyncError, type Context } from '@temporalio/activity';
 import type { WorkflowHandle } from '@temporalio/client';
 import { bundleWorkflowCode, Worker } from '@temporalio/worker';
-import { currentGrant, type Grant, GrantLost } from 'epochd';
+import { connect, currentGrant, type Grant, GrantLost } from 'epochd';
 import { fenceTools } from 'epochd/gateway';
 import { type ActivityFence, epochdPlugin, fenceActivities } from 'epochd/temporal';
 import { serve as serveHttp, startGatewayWith } from '../../gateway/servers.js';
@@ -462,6 +462,18 @@ test('a worker without activities polls for none, and taskQueue names the one th
   const elsewhere = { taskQueue: working.id };
   await (await deciding.run(['epoch'], { grant: elsewhere, activity: elsewhere })).result();
   assert.deepEqual(await activityPollers(deciding.id), []);
+});
+
+test('a worker that names no barriers fails a block at its start, and an activity of a block', async (t) => {
+  const [unnamed, named] = [story(t), story(t)];
+  const plain = connect({ endpoints: nodes.endpoints });
+  await unnamed.serve({ never: () => assert.fail('the step has run') }, { plugins: [epochdPlugin({ client: plain })] });
+  t.after(() => plain.close());
+  await named.serve({});
+  const upgrade = /^UsageError: each step.*"Name the barriers"/;
+  assert.match(await failureOf(await unnamed.run([])), upgrade);
+  assert.match(await failureOf(await named.run(['never'], { activity: { taskQueue: unnamed.id } })), upgrade);
+  assert.deepEqual([await isHeld(unnamed.scope), await isHeld(named.scope)], [false, false]);
 });
 
 test('a recorded history replays with the plugin, and the log shows no handle', async (t) => {
