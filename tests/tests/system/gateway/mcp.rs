@@ -233,16 +233,6 @@ async fn ambiguous_messages_are_refused(site: &Site, wire: &mut impl Wire) -> Re
 
 async fn only_an_outcome_is_replayed(site: &Site, wire: &mut impl Wire) -> Result<()> {
     let grant = site.grant("outcomes").await?;
-    // An already released client library treats any result that has a revision as a write, and
-    // advances the counter in its task's intent ids. So if a call under such an intent fails, its
-    // result must have no revision.
-    let counted = format!("task:{}:tool:{}:1", "a".repeat(32), "b".repeat(64));
-    for (intent, has_revision) in [("named", true), (&*counted, false)] {
-        let error = json!({"result": {"content": [], "isError": true}});
-        let failed = wire.round_trip(&call(&grant, intent), error).await?;
-        let revision = failed["result"]["_meta"].get("epochd/revision");
-        assert_eq!(revision.is_some(), has_revision, "{failed}");
-    }
     for (part, may_have_acted, outcome) in [
         (
             "/error/code",

@@ -29,7 +29,7 @@ async fn an_open_transaction_has_swept_nothing_and_its_commit_waits_for_nobody()
 
     // Neither a migration's lock nor a broken sweep fails a write.
     db.pass("31d").await?;
-    db.run("BEGIN; LOCK proof").await?;
+    db.run("BEGIN; LOCK failure").await?;
     db.app.batch_execute(&bystander()).await?;
     db.run("COMMIT").await?;
     db.run("DROP FUNCTION publish_floor_bounds").await?;
