@@ -13,6 +13,7 @@ import uuid
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import psycopg
 import psycopg2.extras
@@ -27,6 +28,7 @@ from test_postgres import STEPS, install
 
 import epochd
 from epochd._statement_digest import statement_digest
+from epochd._transactions import Admitted
 
 Db = psycopg.Connection[Any]
 NOTE = "INSERT INTO note VALUES (%s, %s)"
@@ -84,6 +86,62 @@ async def test_a_tasks_intent_names_one_write_in_each_attempt(
                     async with entered(db.begin()):
                         await done(g.admit(db.connection, intent=intent))
     assert database.bodies("note", report_id) == ["debit 1"]
+
+
+def test_a_second_use_is_refused_before_the_first_has_its_answer(
+    client: epochd.Client, db: Db, admin: Db, database_url: str, scope: str, report_id: str
+) -> None:
+    def credit_then_end(debit: Admitted) -> None:
+        patch.stop()
+        debit.end()
+        with psycopg.connect(database_url) as other, reused():
+            g.execute(other, NOTE, [report_id, "credit"], intent=g.task_intent())
+
+    with client.grant(scope, task=scope, attempt=1, barriers=[db]) as g:
+        patch = mock.patch.object(Admitted, "end", credit_then_end)
+        patch.start()
+        g.execute(db, NOTE, [report_id, "debit"], intent=g.task_intent())
+    assert notes(admin, report_id) == ["debit"]
+
+
+def test_a_steps_blocks_in_one_attempt_share_its_intent_unless_they_have_their_own_numbers(
+    client: epochd.Client, db: Db, admin: Db, scope: str, report_id: str
+) -> None:
+    def write(body: str, attempt: int | None = None) -> bool:
+        with client.resume(handle, step=1, attempt=attempt) as g:
+            return g.execute(db, NOTE, [report_id, body], intent=g.task_intent()).replayed
+
+    with client.grant(scope, ttl="1h") as first:
+        handle = first.detach()
+    with epochd.attempt(scope, 1):
+        write("debit")
+        with reused():
+            write("credit")
+        assert write("debit", attempt=2)
+    client.release(handle)
+    assert notes(admin, report_id) == ["debit"]
+
+
+def test_a_steps_intent_may_be_built_from_the_runs_id_and_not_from_the_epoch(
+    client: epochd.Client, db: Db, admin: Db, scope: str, report_id: str, tmp_path: Path
+) -> None:
+    def refused() -> Any:
+        return pytest.raises(epochd.UsageError, match='"Number the steps of a run"')
+
+    with client.grant(scope, ttl="1h") as first:
+        handle = first.detach()
+    for attempt in (1, 2):
+        with client.resume(handle, step=1, attempt=attempt) as g:
+            intent = f"{g.epoch}:1"
+            with refused():
+                g.execute(db, NOTE, [report_id, "doubled"], intent=intent)
+            with refused():
+                g.put_record("doubled", intent=intent)
+            with refused():
+                g.objects(epochd.ObjectStore(tmp_path)).put("a", b"doubled", intent=intent)
+            g.execute(db, NOTE, [report_id, "once"], intent=f"{g.run_id}:1")
+    client.release(handle)
+    assert notes(admin, report_id) == ["once"]
 
 
 def test_other_parameters_are_another_action_unless_a_payload_says_otherwise(

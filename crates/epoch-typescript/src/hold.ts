@@ -35,6 +35,7 @@ export class Hold implements Lease {
   isUnaware = false;
   hasUnstableTask = false;
   isDetached = false;
+  readonly intentUser: object;
   readonly dismissal: AbortSignal | undefined;
   /**
    * Whether a method has already thrown the loss. If disposal threw it again, the user would get a `SuppressedError`.
@@ -62,6 +63,8 @@ export class Hold implements Lease {
     this.#delivery = delivery;
     const attempt = delivery?.attemptFor?.(request.scope) ?? delivery?.attempt;
     const numbered = step && { ...step, attempt: step.attempt ?? attempt?.attempt };
+    const isInAttempt = !numbered || numbered.attempt === attempt?.attempt;
+    this.intentUser = (isInAttempt ? delivery?.attempt : undefined) ?? this;
     this.#session = new Session(cluster, { ...request, attempt }, numbered, () => this.#review());
     this.signal = polling(this.#lost.signal, () => this.loss());
     this.closed = new Promise((resolve) => (this.#markClosed = resolve));

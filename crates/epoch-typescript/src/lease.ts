@@ -14,6 +14,8 @@ export interface Lease {
   readonly holder: string;
   /** The attempt that encloses the grant or the step. All grants of one run of a job's function share this object. */
   readonly attempt: TaskAttempt | undefined;
+  /** Whose uses of an intent count together: the attempt, unless there is none or the step has another number. */
+  readonly intentUser: object;
   /** The name from which `taskIntent` derives: the step's, or else the attempt's. */
   readonly task: string | undefined;
   /** Whether a step has resumed the grant. */

@@ -6,6 +6,7 @@ import { randomUUID } from 'node:crypto';
 import type { Cluster } from './cluster.js';
 import type { Hold } from './hold.js';
 import { RecordOrder } from './record-order.js';
+import { requireStable } from './step.js';
 import { checkIntent, checkOptions, type Duration, durationMs, text, whole } from './values.js';
 
 const TTL_DAYS_MAX = 365;
@@ -108,6 +109,7 @@ export async function changeRecord<T>(hold: Hold, options: PutRecordOptions, val
   else checkOptions('deleteRecord()', options, ['expectedRevision', 'intent']);
   // Every change gets an intent, so that the retries of this call take effect only once.
   const { expectedRevision, intent = CALL_ID_PREFIX + randomUUID(), ttl } = options;
+  requireStable(hold, intent);
   const body = {
     value: value && Buffer.from(value).toString('base64url'),
     expected_revision: expectedRevision === undefined ? undefined : whole('expectedRevision', expectedRevision),

@@ -9,6 +9,7 @@ import type { Cluster } from './cluster.js';
 import { AttemptReplaced, EpochError, GrantLost, upgradeStep, UsageError } from './errors.js';
 import type { Handle } from './handle.js';
 import { lossFor } from './keepalive/cell.js';
+import type { Lease } from './lease.js';
 import type { Granted } from './opening.js';
 import type { ResumeOptions } from './options.js';
 import type { Call } from './transport/pool.js';
@@ -62,6 +63,16 @@ export function requireNamedBarriers({ namesBarriers }: { namesBarriers: boolean
     'each step of a run must name its barriers, or an earlier step or holder could write after its reads; give ' +
       "connect(), the block or Temporal's plugin barriers: [pool], or barriers: [] if the run reads only inside " +
       `guarded transactions ${upgradeStep('Name the barriers')}`,
+  );
+}
+
+/** Refuses a step's intent id that is built from its epoch. */
+export function requireStable({ isStep, epoch }: Lease, intent: unknown): void {
+  if (!isStep || typeof intent !== 'string' || !intent.includes(String(epoch))) return;
+  throw new UsageError(
+    `the intent ${JSON.stringify(intent)} contains this step's epoch, which differs in the step's retry, so the ` +
+      'retry would repeat the write; use g.taskIntent(), or build the id from g.runId ' +
+      upgradeStep('Number the steps of a run'),
   );
 }
 

@@ -200,7 +200,7 @@ class Grant(GrantRecords):
           `session.begin()` raises, but the rollback of `with session.begin()` does not.
         - Django: its driver decides. The rollback of `atomic()` after a failed save raises nothing.
         """
-        write = Write(self._scope_of(scope), intent, payload, expected_revision)
+        write = self._write_of(scope, intent, payload, expected_revision)
         guard = self._guard(connection)
         return guard.driver.call(guard.admit(write))
 
@@ -257,7 +257,7 @@ class Grant(GrantRecords):
         cancellation does, and so can a time-out or a lost connection. The transaction may then be
         stored or not, and counts in `in_doubt`. With an `intent`, you can safely repeat it.
         """
-        write = Write(self._scope_of(scope), intent, payload, expected_revision)
+        write = self._write_of(scope, intent, payload, expected_revision)
         guard = self._guard(connection)
         return guard.driver.block(guard.transaction(write))
 
@@ -311,7 +311,7 @@ class Grant(GrantRecords):
         connection leaves the write in doubt. It is never sent again. With an `intent`, you can
         safely repeat it.
         """
-        write = Write(self._scope_of(scope), intent, payload, expected_revision)
+        write = self._write_of(scope, intent, payload, expected_revision)
         guard = self._guard(connection)
         return guard.driver.call(execute(guard, write, Statement(sql, params)))
 
@@ -367,6 +367,16 @@ class Grant(GrantRecords):
 
     def __repr__(self) -> str:
         return f"<epochd.Grant of {self.scope!r} at epoch {self.epoch}>"
+
+    def _write_of(
+        self,
+        scope: str | None,
+        intent: str | None,
+        payload: bytes | str | None,
+        expected_revision: int | None,
+    ) -> Write:
+        self._lease.require_stable(intent)
+        return Write(self._scope_of(scope), intent, payload, expected_revision)
 
     def _scope_of(self, scope: str | None) -> str:
         return self.scope if scope is None else _settings.scope(scope)

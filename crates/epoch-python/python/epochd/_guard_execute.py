@@ -13,7 +13,7 @@ certificate as a parameter, which the server logs if the write is slow.
 from __future__ import annotations
 
 import functools
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 
 from ._drivers import NotAdmitted, Statement, diagnose
@@ -49,8 +49,14 @@ async def execute(guard: Guard, write: Write, statement: Statement) -> Executed:
 
 
 async def _execute(guard: Guard, write: Write, statement: Statement) -> Executed:
-    if await _can_pipeline(guard) and (executed := await _pipeline(guard, write, statement)):
-        return executed
+    if await _can_pipeline(guard):
+        database = guard.lease.cluster.courier.databases[await guard.driver.route()]
+        use = guard.lease.use_of(write, database)
+        with use.in_pipeline() if use else nullcontext():
+            if executed := await _pipeline(guard, write, statement):
+                if use:
+                    use.remember(write.statement)
+                return executed
     return await _in_transaction(guard, write, statement)
 
 
@@ -113,8 +119,6 @@ async def _pipeline(guard: Guard, write: Write, statement: Statement) -> Execute
         admitted.end()
         lease.on_transaction_end()
     lease.routes.add(route)
-    if use := lease.use_of(write, lease.cluster.courier.databases[route]):
-        use.remember(write.statement)
     return Executed(False, revision, None, *result)
 
 

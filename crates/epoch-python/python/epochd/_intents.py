@@ -9,6 +9,8 @@ from __future__ import annotations
 import itertools
 import re
 from collections import OrderedDict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from ._errors import IntentReused, upgrade_step
@@ -28,6 +30,8 @@ block_numbers = itertools.count()
 #: The uses that are stored, or whose transaction is open, with the digest of their statement if
 #: they had one. The oldest comes first.
 _uses: OrderedDict[IntentUse, bytes | None] = OrderedDict()
+#: The uses whose pipeline is under way. Another write can see its commit before its answer arrives.
+_in_pipelines: list[IntentUse] = []
 
 
 def is_task_intent(intent: str) -> bool:
@@ -49,8 +53,17 @@ class IntentUse(NamedTuple):
         A block may repeat an id of its own, as for a job that is delivered to it again.
         """
         if is_task_intent(self.intent):
-            return self in _uses
+            return self in _in_pipelines or self in _uses
         return statement is not None and _uses.get(self, statement) != statement
+
+    @contextmanager
+    def in_pipeline(self) -> Iterator[None]:
+        """Counts the use during the block. If the write is stored, call `remember` inside it."""
+        _in_pipelines.append(self)
+        try:
+            yield
+        finally:
+            _in_pipelines.remove(self)
 
     def remember(self, statement: bytes | None) -> None:
         _uses[self] = statement
@@ -67,6 +80,15 @@ class IntentUse(NamedTuple):
             f'intent id, as in task_intent("credit") {_STEP}',
             {"reason": "INTENT_REUSED", "scope": self.scope, "intent": self.intent},
         )
+
+
+def built_from_epoch(intent: str) -> str:
+    """Returns the error message for a step's intent id that contains the step's epoch."""
+    return (
+        f"the intent {intent!r} contains this step's epoch, which differs in the step's retry, so "
+        "the retry would repeat the write; use g.task_intent(), or build the id from g.run_id "
+        f"{upgrade_step('Number the steps of a run')}"
+    )
 
 
 def needs_payload(kind: type) -> str:

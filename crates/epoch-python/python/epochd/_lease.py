@@ -29,7 +29,7 @@ from ._errors import (
     upgrade_step,
 )
 from ._gateway.block_calls import BlockCalls
-from ._intents import IntentUse, block_numbers, is_task_intent
+from ._intents import IntentUse, block_numbers, built_from_epoch, is_task_intent
 from ._reply import Reply
 from ._session import POLL_MS_LAST, RELEASE_SECONDS, Session, sessions_of, when_closed
 from ._settings import Duration, GrantArguments, seconds, text
@@ -166,15 +166,23 @@ class Lease:
         with translated():
             return _native.task_intent(self.task, text("step", name))
 
+    def require_stable(self, intent: object) -> None:
+        """Refuses a step's intent id that is built from its epoch."""
+        if not self.is_step or not isinstance(intent, str):
+            return
+        if str(self.first_epoch) in intent or str(self.rank()[1]) in intent:
+            raise UsageError(built_from_epoch(intent))
+
     def use_of(self, write: Write, database: str) -> IntentUse | None:
         """Returns the write's use of its intent, or None if its payload tells actions apart."""
         if write.intent is None or write.presents_statement:
             return None
         user: object = self._number
+        number = (self.arguments.step or self.arguments).attempt
         if not is_task_intent(write.intent):
             if write.payload is not None:
                 return None
-        elif self.attempt is not None and not self.is_step:
+        elif self.attempt is not None and self.attempt.number == number:
             user = self.attempt.intent_user
         return IntentUse(user, database, write.scope, write.intent)
 

@@ -174,6 +174,7 @@ async def _write(lease: Lease, write: RecordWrite) -> RecordChange:
     `GrantLost` if the grant is known to be lost.
     """
     lease.check()
+    lease.require_stable(write.intent)
     start = functools.partial(_native.write_record, lease.cluster.native, lease.native, write)
     try:
         return RecordChange(**await _call(start))

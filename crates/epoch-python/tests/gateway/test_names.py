@@ -135,6 +135,16 @@ def test_a_step_names_one_write(
     assert stage.take_mails() == ["ada", "named"]
 
 
+def test_a_steps_write_is_not_sent_under_a_name_that_is_built_from_its_epoch(
+    client: epochd.Client, stage: Stage, http: Http, handle: str
+) -> None:
+    gateway = epochd.Gateway(url := stage.gateway(stage.api().url))
+    refused = pytest.raises(epochd.UsageError, match='"Number the steps of a run"')
+    with refused, client.resume(handle, step=1) as g, suppress(epochd.UsageError):
+        http.bound(gateway, g).post(f"{url}/mail", headers={"Idempotency-Key": f"{g.epoch}:1"})
+    assert stage.take_mails() == []
+
+
 @pytest.mark.parametrize(("retried", "mails"), [(2, ["ada"]), (1, [])])
 def test_a_refused_request_follows_unless_its_own_step_was_retried(
     client: epochd.Client, stage: Stage, handle: str, retried: int, mails: list[str]

@@ -3,17 +3,25 @@
 // Only the gateway knows whether a call is a write, and whether its route names it. So the library reports each
 // repetition of an unanswered call, and the gateway ignores that for all other calls.
 
-import { fromGateway } from '../errors.js';
+import { fromGateway, type UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
+import { requireStable } from '../step.js';
 import { type Fields, NAME_EACH_WRITE, Tries } from './tries.js';
 
 /** One call of a block. Calls that are equal have the same `digest`. */
 export class Call extends Tries {
   readonly digest: string;
 
-  constructor(lease: Lease, waitMs: number, digest: string) {
+  constructor(lease: Lease, waitMs: number, digest: string, intent: unknown) {
     super(lease, waitMs);
     this.digest = digest;
+    try {
+      requireStable(lease, intent);
+    } catch (error) {
+      // An SDK or a framework may hide the error, so the block ends with it.
+      lease.gatewayCalls.failure ??= error as UsageError;
+      throw error;
+    }
   }
 
   override fields(method: string, url: string): Fields {

@@ -23,7 +23,7 @@ export async function sendHop(lease: Lease, send: typeof fetch, url: URL, hop: H
   // After an equal call has ended, the gateway would forward an unnamed write a second time. Under a task, it
   // forwards no such write.
   const mayWait = intent !== undefined || lease.task !== undefined || isRead;
-  const call = new Call(lease, mayWait ? WAIT_MS : 0, await digestOf(url, hop));
+  const call = new Call(lease, mayWait ? WAIT_MS : 0, await digestOf(url, hop), intent);
   for (;;) {
     hop.signal?.throwIfAborted();
     // A read with a certificate is fenced, but a grant that has ended may still read.

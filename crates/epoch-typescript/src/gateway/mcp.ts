@@ -85,7 +85,7 @@ export class ToolFence implements BarrierTarget {
     // A framework has swallowed this error. Throw it again, or the model could rephrase and repeat a call in doubt.
     if (calls.failure) throw calls.failure;
     if (membersOf(rest[1]).task) rest[0] = orRefusal(rest[0]);
-    const call = new Call(lease, lease.isStep ? WAIT_MS : 0, digestOf(message));
+    const call = new Call(lease, lease.isStep ? WAIT_MS : 0, digestOf(message), message.params?._meta?.['epochd/intent']);
     for (;;) {
       const result = await this.#sendOnce(call, message, rest);
       const refusal = refusalOf(result);

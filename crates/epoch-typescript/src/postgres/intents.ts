@@ -20,9 +20,8 @@ type Use = Place & Pick<Write, 'action'>;
 const tables = new WeakMap<object, Map<string, Use[]>>();
 
 function usesOf(lease: Lease, { scope, intent }: Write): Use[] {
-  const owner = lease.isStep ? lease : (lease.attempt ?? lease);
-  const table = tables.get(owner) ?? new Map<string, Use[]>();
-  tables.set(owner, table);
+  const table = tables.get(lease.intentUser) ?? new Map<string, Use[]>();
+  tables.set(lease.intentUser, table);
   const key = JSON.stringify([scope, intent]);
   const uses = table.get(key) ?? [];
   table.set(key, uses);

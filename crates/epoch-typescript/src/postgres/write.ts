@@ -5,6 +5,7 @@ import { isTaskIntent } from '../attempts/task.js';
 import { bytes } from '../bytes.js';
 import { UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
+import { requireStable } from '../step.js';
 import { checkIntent, checkOptions, checkScope, whole } from '../values.js';
 import type { Statement } from './drivers/driver.js';
 import { statementDigest } from './intents.js';
@@ -37,6 +38,7 @@ export function checkWrite(lease: Lease, options: WriteOptions): Write {
     return { scope, needsBarrier, expectedRevision };
   }
   checkIntent(intent);
+  requireStable(lease, intent);
   const digest = createHash('sha256').update(bytes('payload', payload ?? '')).digest('hex');
   const write = { scope, needsBarrier, intent, payload, expectedRevision, digest };
   // In one attempt, each use of a task's intent is another action.

@@ -116,6 +116,14 @@ for (const second of ['/mail', '/another']) {
   });
 }
 
+test("a step's write is not sent under a name that is built from its epoch", async () => {
+  const handle = await client.withGrant(job, (g) => g.detach());
+  const work = client.withResumed(handle, { step: 1 }, (g) => post(g, '/mail', `${g.epoch}:1`).catch(() => undefined));
+  await assert.rejects(work, { name: 'UsageError', message: /"Number the steps of a run"/ });
+  assert.deepEqual(seen, []);
+  await client.release(handle);
+});
+
 for (const [retried, follows] of [[2, true], [1, false]] as const) {
   test(`after the retry of step ${retried}, a refused request of step 1 ${follows ? 'follows' : 'stops'}`, async () => {
     const handle = await client.withGrant(job, (g) => g.detach());

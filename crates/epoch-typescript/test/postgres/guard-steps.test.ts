@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { test, type TestContext } from 'node:test';
-import { connect, type Fetch, type Grant, type ResumeOptions } from 'epochd';
+import { connect, type Fetch, type Grant, type ResumeOptions, withAttempt } from 'epochd';
 import { IS_LONG } from '../support/cluster.js';
 import { type Db, DRIVERS, ORMS } from './drivers.js';
 import { client, nodes, opened, subject } from './stage.js';
@@ -43,6 +43,35 @@ test('a step that only reads loses no update to a stuck step', async (t) => {
   };
   await assert.rejects(addTen(), { name: 'UsageError', message: /^each step.*"Name the barriers"/ });
   await addTen([db.root]);
+});
+
+test("a step's intent may be built from the run's id, and not from the epoch", async (t) => {
+  const db = await opened(t, 'pg');
+  const { resume, insert, stored } = await run(t, db);
+  const asksForRunId = { name: 'UsageError', message: /g\.runId.*"Number the steps of a run"/ };
+  for (const attempt of [1, 2]) {
+    await using g = await resume({ step: 1, attempt });
+    const intent = `${g.epoch}:1`;
+    await assert.rejects(g.execute(db.root, insert('doubled'), [], { intent }), asksForRunId);
+    await assert.rejects(g.putRecord('doubled', { intent }), asksForRunId);
+    await g.execute(db.root, insert('once'), [], { intent: `${g.runId}:1` });
+  }
+  assert.deepEqual(await stored(), ['once']);
+});
+
+test("a step's blocks in one attempt share its intent, unless they have numbers of their own", async (t) => {
+  const db = await opened(t, 'pg');
+  const { scope, resume, insert, stored } = await run(t, db);
+  const write = async (body: string, attempt?: number) => {
+    await using g = await resume({ step: 1, attempt });
+    return await g.execute(db.root, insert(body), [], { intent: g.taskIntent() });
+  };
+  await withAttempt({ task: scope, attempt: 1 }, async () => {
+    await write('debit');
+    await assert.rejects(write('credit'), { name: 'IntentReused' });
+    assert.equal((await write('debit', 2)).replayed, true);
+  });
+  assert.deepEqual(await stored(), ['debit']);
 });
 
 for (const driver of IS_LONG ? [...DRIVERS, ...ORMS] : ['pg', 'postgres3', 'drizzle/postgres', 'Knex']) {

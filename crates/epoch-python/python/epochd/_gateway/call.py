@@ -6,7 +6,7 @@ reports each repetition of an unanswered call, and the gateway ignores that for 
 
 from __future__ import annotations
 
-from .._errors import from_gateway
+from .._errors import UsageError, from_gateway
 from .._lease import Lease
 from .tries import NAME_EACH_WRITE, Fields, Tries
 
@@ -14,10 +14,16 @@ from .tries import NAME_EACH_WRITE, Fields, Tries
 class Call(Tries):
     """One call of a block. Calls that are equal have the same `digest`."""
 
-    def __init__(self, lease: Lease, wait: float, digest: str) -> None:
+    def __init__(self, lease: Lease, wait: float, digest: str, intent: object) -> None:
         super().__init__(lease, wait)
         self.digest = digest
         self._calls = lease.gateway_calls
+        try:
+            lease.require_stable(intent)
+        except UsageError as error:
+            # An SDK or a framework may hide the error, so the block ends with it.
+            self._calls.failure = self._calls.failure or error
+            raise
 
     def fields(self, method: str, url: str) -> Fields:
         fields = super().fields(method, url)

@@ -35,9 +35,9 @@ class Hop(Call):
         self._is_streamed = body is None
         # After an equal call has ended, the gateway would forward an unnamed write a second time.
         # Under a task, it forwards no such write.
-        is_named = "idempotency-key" in request.headers
-        may_wait = is_named or lease.task is not None or request.method in _READS
-        super().__init__(lease, WAIT_SECONDS if may_wait else 0, _digest_of(request, body))
+        intent = request.headers.get("idempotency-key")
+        may_wait = intent is not None or lease.task is not None or request.method in _READS
+        super().__init__(lease, WAIT_SECONDS if may_wait else 0, _digest_of(request, body), intent)
 
     @contextlib.contextmanager
     def signed(self) -> Iterator[None]:

@@ -86,7 +86,8 @@ async def call_fenced(
         # doubt with other arguments.
         raise calls.failure
     own = meta or {}
-    call = Call(lease, WAIT_SECONDS if lease.is_step else 0, _digest_of(tool, arguments, own))
+    wait = WAIT_SECONDS if lease.is_step else 0
+    call = Call(lease, wait, _digest_of(tool, arguments, own), own.get("epochd/intent"))
     while True:
         result = await _send_once(call, tool, own, send)
         refusal = _refusal_of(result)

@@ -166,6 +166,7 @@ class Objects(ObjectReader):
             source = None if sources is None else next(sources)
             return await call(start(certificate, expected), lease, source, is_bulk=is_bulk)
 
+        self._lease.require_stable(write.intent)
         try:
             with self._held(write.intent):
                 accepted = await self._following(send)
