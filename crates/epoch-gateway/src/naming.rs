@@ -5,6 +5,7 @@
 //! its step, or is refused.
 
 use epoch_core::{IntentId, Reason};
+use uuid::fmt::Hyphenated;
 
 use crate::refusal::{Refusal, Result};
 
@@ -48,7 +49,10 @@ impl Block {
         if self.step.is_some() {
             let wrong =
                 || Refusal::invalid("Epoch-Step or epochd/step must be the step's task intent");
-            return Ok((Some(self.task_intent().ok_or_else(wrong)?), Naming::Step));
+            // The bare id may name the step's write to a database that is also the ledger.
+            let id = format!("{}:unnamed", self.task_intent().ok_or_else(wrong)?.as_str());
+            let id = IntentId::parse(&id).map_err(Refusal::invalid)?;
+            return Ok((Some(id), Naming::Step));
         }
         if self.task.is_some() {
             let detail = format!(
@@ -61,6 +65,24 @@ impl Block {
             return Err(unanswered());
         }
         Ok((None, Naming::Missing))
+    }
+
+    /// Refuses an `Idempotency-Key` that may be new in each attempt of the block.
+    ///
+    /// Stripe's SDKs give each POST a random UUID, bare or after `-retry-`. Nothing tells that from
+    /// a UUID that names the action, so neither is accepted.
+    pub(crate) fn refuse_random_key(&self, key: &str) -> Result<()> {
+        let tail = key.rsplit_once("-retry-").map_or(key, |(_, tail)| tail);
+        let is_retried = self.step.is_some() || self.task.is_some();
+        if !is_retried || tail.parse::<Hyphenated>().is_err() {
+            return Ok(());
+        }
+        let detail = format!(
+            "the Idempotency-Key is a bare UUID, as an SDK makes up for each call, so a retry of \
+             this task or step could repeat the write; give the SDK a key that names the action, \
+             such as the task intent or order-UUID {UPGRADE_STEP}"
+        );
+        Err(Refusal::new(Reason::IntentRequired, detail))
     }
 }
 

@@ -141,10 +141,10 @@ impl Rule {
         let idempotent_for = self.settings.idempotent_for();
         let check = match &self.check {
             Some(check) => {
-                let step = block.step.as_deref().filter(|_| naming == Naming::Step);
+                let step = intent.as_ref().filter(|_| naming == Naming::Step);
                 let task_key = write
                     .intent
-                    .or(step)
+                    .or(step.map(IntentId::as_str))
                     .filter(|key| library_ids::is_of_task(key));
                 Some(check.render(write.values, intent.as_ref(), task_key, addressee)?)
             }
@@ -202,6 +202,11 @@ impl Rule {
             (None, None) => return Ok(None),
         };
         parsed.map(Some).map_err(Refusal::invalid)
+    }
+
+    /// Whether only the caller's idempotency key keeps a retry from repeating a write.
+    pub(crate) fn relies_on_key(&self) -> bool {
+        self.intent.is_none() && self.settings.repeatable != Some(true)
     }
 
     /// Whether the gateway must replace the caller's idempotency key by one derived from the

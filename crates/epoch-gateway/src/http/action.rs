@@ -36,10 +36,14 @@ pub(crate) fn of_write(
     for name in ["content-range", "destination", "soapaction", "x-amz-target"] {
         operation.extend(header(&head.headers, name)?.map(|value| format!("\n{name}: {value}")));
     }
+    // The IETF's draft puts the key in quotes, but most clients do not.
+    let intent = header(&head.headers, "idempotency-key")?.map(|key| key.trim_matches('"'));
+    if let Some(key) = intent.filter(|_| rule.relies_on_key()) {
+        credentials.block.refuse_random_key(key)?;
+    }
     rule.action(Write {
         credentials,
-        // The IETF's draft puts the key in quotes, but most clients do not.
-        intent: header(&head.headers, "idempotency-key")?.map(|key| key.trim_matches('"')),
+        intent,
         operation: &operation,
         content: content.digest,
         summary: request::summary(head),

@@ -36,6 +36,7 @@ async fn an_unnamed_write_is_never_taken_for_a_retry(mut site: Site) -> Result<(
     it_is_forwarded_unless_it_may_be_a_retry(&site, gateway).await?;
     a_declared_call_needs_no_name(&site, gateway).await?;
     a_step_lends_its_name_to_one_write(&site, gateway).await?;
+    a_key_that_an_sdk_makes_up_is_no_name(&site, gateway).await?;
     a_streamed_answer_says_that_the_step_is_done(&site, gateway).await?;
     site.unharmed()
 }
@@ -112,6 +113,30 @@ async fn a_step_lends_its_name_to_one_write(site: &Site, gateway: &Gateway) -> R
     Ok(())
 }
 
+async fn a_key_that_an_sdk_makes_up_is_no_name(site: &Site, gateway: &Gateway) -> Result<()> {
+    // Stripe's Python SDK sets no version bits.
+    const RANDOM: &str = "0f1e2d3c-4b5a-f978-0796-a5b4c3d2e1f0";
+    let grant = site.grant("charge").await?;
+    let task = task_intent("order")?;
+    let charge = |key: &str| {
+        let call = gateway.post_as(&grant, "charge");
+        call.header("idempotency-key", key)
+    };
+    for block in ["epoch-task", "epoch-step"] {
+        for key in [RANDOM, &format!("stripe-node-retry-{RANDOM}")] {
+            let refusal = charge(key).header(block, &task).answer().await?;
+            assert_names_upgrade_step(&refusal.refuses(REQUIRED));
+        }
+        let named = charge(&format!("order-{RANDOM}")).header(block, &task);
+        named.answer().await?.is(200);
+    }
+    assert_eq!(site.upstream.count("charge"), 1);
+    // Without a task, the key is good for the SDK's own retries.
+    charge(RANDOM).answer().await?.is(200);
+    assert_eq!(site.upstream.count("charge"), 2);
+    Ok(())
+}
+
 async fn a_streamed_answer_says_that_the_step_is_done(
     site: &Site,
     gateway: &Gateway,
@@ -127,8 +152,11 @@ async fn a_streamed_answer_says_that_the_step_is_done(
         Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n";
     site.upstream.held("stream").await?.write(answer).await?;
     assert_eq!(caller.await??.is(200).header("epoch-step"), Some("done"));
+    let retry = write().header("epoch-step", &step).answer().await?;
+    assert_eq!(retry.replays(200, "a").header("epoch-step"), Some("done"));
+    // The step's task intent is still free for a write of its own.
     let named = write().header("idempotency-key", &step).answer().await?;
-    assert_eq!(named.replays(200, "a").header("epoch-step"), None);
+    assert_eq!(named.is(200).header("idempotent-replayed"), None);
     Ok(())
 }
 
