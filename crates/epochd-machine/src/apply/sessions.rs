@@ -163,9 +163,10 @@ impl Applying<'_> {
 
     /// Removing a step's row takes as much work as removing a spent request id.
     fn clear_steps(&mut self, session: SessionKey) -> bool {
-        let steps: Vec<_> = self.state.steps_of(session).collect();
+        let steps = self.state.steps_of(session);
+        let steps: Vec<_> = steps.map(|(step, _)| step).collect();
         let allowed = self.allowance.take_spent_ids(steps.len());
-        for (step, _) in steps.iter().take(allowed) {
+        for step in steps.iter().take(allowed) {
             self.state.rows.steps.remove(&(session, *step));
         }
         allowed == steps.len()

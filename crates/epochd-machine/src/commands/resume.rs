@@ -105,6 +105,8 @@ impl CommandKind for Resume {
         let ends_an_attempt = ended.chain(&passed).any(|(_, row)| row.running.is_some());
         // A run's first resume ends the step that acquired the grant.
         let new = ends_an_attempt || run.is_none() || holder.is_some();
+        let passed: Vec<_> = passed.into_iter().map(|(step, _)| step).collect();
+        let row = StepRow::after(own, self.attempt, self.request_id);
         let grant = match new {
             true => cx.reissue(grant, holder)?,
             false => grant,
@@ -113,16 +115,12 @@ impl CommandKind for Resume {
         let first_epoch = self.first_epoch;
         cx.state.set_run(&self.scope, Run { first_epoch, floor });
         let steps = &mut cx.state.rows.steps;
-        for (step, _) in passed {
+        for step in passed {
             steps.remove(&(session, step));
         }
         for step in given_up {
             steps.put((session, *step), StepRow::GIVEN_UP);
         }
-        let row = StepRow {
-            attempt: self.attempt.or(own.and_then(|own| own.attempt)),
-            running: Some(self.request_id),
-        };
         steps.put((session, self.step), row);
         Ok(Outcome::Resumed { grant, new })
     }
@@ -145,11 +143,15 @@ impl Resume {
         Ok((grant, run))
     }
 
-    /// Refuses a step that is over, or an attempt below the step's highest. Otherwise returns the
-    /// step's row, if it has begun.
-    fn own_row(&self, state: &State, run: Option<Run>) -> Result<Option<StepRow>, CommandError> {
+    /// Refuses a step that is over, or an attempt that was replaced. Otherwise returns the step's
+    /// row, if it has begun.
+    fn own_row<'a>(
+        &self,
+        state: &'a State,
+        run: Option<Run>,
+    ) -> Result<Option<&'a StepRow>, CommandError> {
         let key = (SessionKey::from(&self.session), self.step);
-        let own = run.and_then(|_| state.rows.steps.get(&key)).copied();
+        let own = run.and_then(|_| state.rows.steps.get(&key));
         let is_over = self.step < self.beside_from
             || self.given_up.0.contains(&self.step)
             || run.is_some_and(|run| self.step < run.floor)
@@ -161,7 +163,10 @@ impl Resume {
             Some((highest, attempt)) if attempt < highest => Err(CommandError::StepRetried {
                 highest: Some(highest),
             }),
-            Some(_) | None => Ok(own),
+            _ if own.is_some_and(|own| own.replaced.contains(&self.request_id)) => {
+                Err(CommandError::StepRetried { highest: None })
+            }
+            _ => Ok(own),
         }
     }
 

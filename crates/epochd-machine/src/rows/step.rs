@@ -13,6 +13,9 @@ use crate::{
 /// The most steps that are remembered for one run. It bounds memory, and the work of one resume.
 pub const STEPS_MAX: usize = if cfg!(test) { 6 } else { 4_096 };
 
+/// The most replaced attempts of a step whose resumes are recognised if they arrive again.
+const REPLACED_MAX: usize = 8;
+
 /// What a grant knows of its run, once a step has resumed it. Any other change of the scope's epoch
 /// drops it, so a grant that was lost never comes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,19 +28,37 @@ pub(crate) struct Run {
 
 stored_struct!(Run as Run { first_epoch, floor });
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StepRow {
     /// The highest attempt that a resume has named.
     pub(crate) attempt: Option<AttemptNumber>,
     /// The request id of the running attempt's resume; `None` if the step was given up.
     pub(crate) running: Option<RequestId>,
+    /// The request ids of the latest attempts before it, the newest first.
+    pub(crate) replaced: Vec<RequestId>,
 }
 
 impl StepRow {
     pub(crate) const GIVEN_UP: Self = Self {
         attempt: None,
         running: None,
+        replaced: Vec::new(),
     };
+
+    /// Returns the row of a step once a further attempt has begun.
+    pub(crate) fn after(
+        before: Option<&Self>,
+        attempt: Option<AttemptNumber>,
+        request_id: RequestId,
+    ) -> Self {
+        let replaced = before.into_iter();
+        let replaced = replaced.flat_map(|row| row.running.iter().chain(&row.replaced));
+        Self {
+            attempt: attempt.or(before.and_then(|row| row.attempt)),
+            running: Some(request_id),
+            replaced: replaced.copied().take(REPLACED_MAX).collect(),
+        }
+    }
 }
 
 impl RowKind for StepRow {
@@ -52,14 +73,18 @@ impl RowKind for StepRow {
             step: step.get(),
             attempt: self.attempt.store(),
             request_id: self.running.store(),
+            replaced: self.replaced.store(),
         }
     }
 
     fn from_message(row: proto::StepRow) -> Result<(Self::Key, Self), DecodeError> {
         let key = (field!(row.session), field!(row.step));
-        let attempt = field!(row.attempt);
-        let running = field!(row.request_id);
-        Ok((key, Self { attempt, running }))
+        let row = Self {
+            attempt: field!(row.attempt),
+            running: field!(row.request_id),
+            replaced: field!(row.replaced),
+        };
+        Ok((key, row))
     }
 
     fn key_bytes((session, step): &Self::Key) -> Vec<u8> {
@@ -71,6 +96,9 @@ impl RowKind for StepRow {
         hasher.bytes(&[4, 18]).session(*session).u64(step.get());
         hasher.u64(self.attempt.map_or(0, AttemptNumber::get));
         hasher.u64(self.running.map_or(0, RequestId::get));
+        for request_id in &self.replaced {
+            hasher.u64(request_id.get());
+        }
     }
 
     fn load(self, key: Self::Key, loader: &mut Loader) -> Result<(), LoadError> {
@@ -89,9 +117,9 @@ impl State {
     pub(crate) fn steps_of(
         &self,
         session: SessionKey,
-    ) -> impl Iterator<Item = (StepNumber, StepRow)> {
+    ) -> impl Iterator<Item = (StepNumber, &StepRow)> {
         let from = self.rows.steps.iter_from(move |(key, _)| *key >= session);
-        from.map_while(move |((key, step), row)| (*key == session).then_some((*step, *row)))
+        from.map_while(move |((key, step), row)| (*key == session).then_some((*step, row)))
     }
 }
 
@@ -106,6 +134,7 @@ mod tests {
         let row = StepRow {
             attempt: AttemptNumber::new(2).ok(),
             running: Some(request_id(9)),
+            replaced: Vec::new(),
         };
         let key = (key(3, 1), StepNumber::new(3).unwrap());
         assert_row(

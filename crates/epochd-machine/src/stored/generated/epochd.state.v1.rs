@@ -694,7 +694,7 @@ pub struct Run {
     pub floor: u64,
 }
 /// A step that has begun, or was given up. The row's key is `session` and `step`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StepRow {
     #[prost(message, optional, tag = "1")]
     pub session: ::core::option::Option<SessionKey>,
@@ -706,6 +706,9 @@ pub struct StepRow {
     /// The request id of the running attempt's resume, or 0 if the step was given up.
     #[prost(uint64, tag = "4")]
     pub request_id: u64,
+    /// The request ids of the latest attempts before it, the newest first.
+    #[prost(uint64, repeated, tag = "5")]
+    pub replaced: ::prost::alloc::vec::Vec<u64>,
 }
 /// A request id whose grant or wait has ended. The row's key is `session` and `request_id`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
