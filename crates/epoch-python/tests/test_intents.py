@@ -156,6 +156,50 @@ def test_other_parameters_are_another_action_unless_a_payload_says_otherwise(
         assert [it.replayed for it in tries] == [False, True]
 
 
+@pytest.mark.parametrize("payload", ["", "the job"])
+@in_event_loop
+async def test_a_payload_does_not_make_another_statement_a_retry(
+    client: epochd.Client, database: Database, scope: str, report_id: str, payload: str
+) -> None:
+    async with database.connect() as db:
+
+        async def write(g: epochd.Grant, body: str) -> bool:
+            sql = insert("note", report_id, body)
+            written = await done(g.execute(db.connection, sql, intent="job", payload=payload))
+            return bool(written.replayed)
+
+        for attempt in (1, 2):
+            with epochd.attempt(scope, attempt):
+                async with client.grant(scope) as g:
+                    await done(g.advance(db.connection))
+                    assert [await write(g, "debit") for _ in range(2)] == [attempt == 2, True]
+                    with reused():
+                        await write(g, "credit")
+                async with client.grant(scope) as g:
+                    with reused():
+                        await write(g, "credit")
+    assert database.bodies("note", report_id) == ["debit"]
+
+
+def test_with_a_payload_a_built_statement_is_compared_without_its_values(
+    client: epochd.Client, db: Db, database_url: str, scope: str
+) -> None:
+    def composed(name: str, value: int) -> object:
+        parts = psycopg.sql.Literal(value), psycopg.sql.Identifier(name)
+        return psycopg.sql.SQL("SELECT {} AS {}").format(*parts)
+
+    def selected(name: str, value: int) -> object:
+        return sqlalchemy.select(sqlalchemy.literal(value).label(name))
+
+    with client.grant(scope) as g, engine_of(database_url).connect() as orm:
+        for connection, build in list[Any]([(db, composed), (orm, selected)]):
+            named: Any = {"intent": build.__name__, "payload": ""}
+            assert not g.execute(connection, build("debit", 1), **named).replayed
+            assert g.execute(connection, build("debit", 2), **named).replayed
+            with reused():
+                g.execute(connection, build("credit", 1), **named)
+
+
 def test_an_intent_that_is_stored_without_a_payload_replays_one_statement(
     client: epochd.Client, admin: Db, db: Db, scope: str, report_id: str
 ) -> None:

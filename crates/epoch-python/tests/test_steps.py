@@ -28,6 +28,11 @@ def task() -> str:
     return f"steps/{uuid.uuid4().hex}"
 
 
+def over() -> Any:
+    advice = "^[^;]* is over: [^;]*; stop, and leave the run to them; [^;]* beside_from$"
+    return pytest.raises(epochd.AttemptReplaced, match=advice)
+
+
 def detached(client: epochd.Client, scope: str, **options: Any) -> str:
     with client.grant(scope, **{"ttl": "1h", **options}) as g:
         return g.detach()
@@ -159,7 +164,7 @@ def test_a_late_resume_is_refused_and_disturbs_nobody(
 ) -> None:
     handle = detached(client, scope)
     with client.resume(handle, step=2, attempt=2) as g:
-        with pytest.raises(epochd.AttemptReplaced), client.resume(handle, **late):
+        with over(), client.resume(handle, **late):
             pytest.fail("the block has run")
         assert epochctl("get", scope)["epoch"] == g.epoch
 
@@ -171,7 +176,7 @@ async def test_a_stuck_step_cannot_overwrite_its_retry_or_a_later_step(
     handle = detached(client, scope)
     change = f"UPDATE report SET body = '{{}}' WHERE id = '{report_id}'".format
     async with database.connect() as db:
-        with pytest.raises(epochd.AttemptReplaced), client.resume(handle, step=1) as stuck:
+        with over(), client.resume(handle, step=1) as stuck:
             # A worker that was paused writes before it has read the notice of its loss.
             stuck._lease._session.is_unaware = True
             for step, sql in [(1, insert("report", report_id, "draft")), (2, change("final"))]:
@@ -189,7 +194,7 @@ def test_a_step_that_is_over_writes_no_object_or_record(
     client: epochd.Client, scope: str, tmp_path: Path, resource: str, successor: dict[str, Any]
 ) -> None:
     handle, store = detached(client, scope), epochd.ObjectStore(tmp_path)
-    with pytest.raises(epochd.AttemptReplaced), client.resume(handle, step=1) as stuck:
+    with over(), client.resume(handle, step=1) as stuck:
         stuck._lease._session.is_unaware = True
         with client.resume(handle, barriers=[store], **successor):
             pass

@@ -305,6 +305,7 @@ class Grant(GrantRecords):
 
         Without a `payload`, the statement and its parameters are the payload, so another statement
         under the same `intent` raises `IntentReused`. An id of `task_intent` gets no such payload.
+        With a `payload`, a retry may have other parameters, but in one grant no other statement.
 
         On an idle psycopg 3 connection this usually takes one round trip. There, the statement and
         its COMMIT are sent together, so a time-out on the client, a cancellation or a lost

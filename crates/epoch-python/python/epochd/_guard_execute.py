@@ -37,8 +37,12 @@ from ._write import Executed, Write
 
 async def execute(guard: Guard, write: Write, statement: Statement) -> Executed:
     require_one_statement(guard.driver.text_of(statement.sql))
-    if write.intent is None or write.payload is not None or is_task_intent(write.intent):
+    if write.intent is None or is_task_intent(write.intent):
         return await _execute(guard, write, statement)
+    if write.payload is not None:
+        # A payload lets a retry have other parameters, but not another statement.
+        digest = statement_digest(guard.driver.shape_of(statement.sql), None)
+        return await _execute(guard, replace(write, statement=digest), statement)
     digest = statement_digest(guard.driver.content_of(statement.sql), statement.params)
     write = replace(write, statement=digest)
     guard.records_reuse = False
@@ -52,7 +56,7 @@ async def _execute(guard: Guard, write: Write, statement: Statement) -> Executed
     if await _can_pipeline(guard):
         database = guard.lease.cluster.courier.databases[await guard.driver.route()]
         use = guard.lease.use_of(write, database)
-        with use.in_pipeline() if use else nullcontext():
+        with use.in_pipeline(write.statement) if use else nullcontext():
             if executed := await _pipeline(guard, write, statement):
                 if use:
                     use.remember(write.statement)

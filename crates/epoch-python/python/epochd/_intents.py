@@ -21,8 +21,8 @@ _TASK_INTENT = re.compile(r"task:[0-9a-f]{32}(:|$)")
 _STEP = upgrade_step("Give each action its own intent")
 #: The advice for a write without a payload, whose intent the guard has refused.
 OTHER_STATEMENT = (
-    "execute() takes its statement and parameters as the payload, so if they differ between the "
-    f'retries of one action, give payload="" {_STEP}'
+    "execute() takes its statement and parameters as the payload, so if the parameters differ "
+    f'between the retries of one action, give payload="" {_STEP}'
 )
 
 #: Yields a number for each block that uses intents.
@@ -31,7 +31,7 @@ block_numbers = itertools.count()
 #: they had one. The oldest comes first.
 _uses: OrderedDict[IntentUse, bytes | None] = OrderedDict()
 #: The uses whose pipeline is under way. Another write can see its commit before its answer arrives.
-_in_pipelines: list[IntentUse] = []
+_in_pipelines: list[tuple[IntentUse, bytes | None]] = []
 
 
 def is_task_intent(intent: str) -> bool:
@@ -52,18 +52,20 @@ class IntentUse(NamedTuple):
 
         A block may repeat an id of its own, as for a job that is delivered to it again.
         """
+        earlier = [digest for use, digest in _in_pipelines.copy() if use == self]
         if is_task_intent(self.intent):
-            return self in _in_pipelines or self in _uses
-        return statement is not None and _uses.get(self, statement) != statement
+            return bool(earlier) or self in _uses
+        earlier.append(_uses.get(self, statement))
+        return statement is not None and any(digest != statement for digest in earlier)
 
     @contextmanager
-    def in_pipeline(self) -> Iterator[None]:
+    def in_pipeline(self, statement: bytes | None) -> Iterator[None]:
         """Counts the use during the block. If the write is stored, call `remember` inside it."""
-        _in_pipelines.append(self)
+        _in_pipelines.append((self, statement))
         try:
             yield
         finally:
-            _in_pipelines.remove(self)
+            _in_pipelines.remove((self, statement))
 
     def remember(self, statement: bytes | None) -> None:
         _uses[self] = statement

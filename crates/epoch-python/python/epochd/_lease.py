@@ -177,12 +177,11 @@ class Lease:
         """Returns the write's use of its intent, or None if its payload tells actions apart."""
         if write.intent is None or write.presents_statement:
             return None
+        if write.payload is not None and not (write.statement or is_task_intent(write.intent)):
+            return None
         user: object = self._number
         number = (self.arguments.step or self.arguments).attempt
-        if not is_task_intent(write.intent):
-            if write.payload is not None:
-                return None
-        elif self.attempt is not None and self.attempt.number == number:
+        if self.attempt is not None and self.attempt.number == number:
             user = self.attempt.intent_user
         return IntentUse(user, database, write.scope, write.intent)
 
@@ -192,6 +191,7 @@ class Lease:
             self.granted.result()
         except AttemptReplaced as refusal:
             if self.attempt is None or self.is_step:
+                self.explain(refusal)
                 raise
             self.attempt.replaced_by = refusal.replaced_by
             raise self.attempt.replacement(refusal) from None
@@ -455,6 +455,9 @@ class Lease:
         loss = self.loss()
         if loss is not None:
             raise loss
+
+    def explain(self, loss: GrantLost) -> None:
+        self._session.explain(loss)
 
     def lose(self, cause: GrantLost) -> None:
         self._session.cause = self._session.cause or cause

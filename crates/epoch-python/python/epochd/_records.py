@@ -170,7 +170,7 @@ async def _read(cluster: Cluster, scope: str) -> Record:
 async def _write(lease: Lease, write: RecordWrite) -> RecordChange:
     """Writes the record.
 
-    A `GrantLost` from the cluster is passed on unchanged. Any other epochd error is replaced by
+    A `GrantLost` from the cluster is passed on. Any other epochd error is replaced by
     `GrantLost` if the grant is known to be lost.
     """
     lease.check()
@@ -183,6 +183,7 @@ async def _write(lease: Lease, write: RecordWrite) -> RecordChange:
             error.intent = write.intent
             error.payload = write.value
         if isinstance(error, GrantLost):
+            lease.explain(error)
             lease.lose(error)
         else:
             lease.check()

@@ -16,7 +16,7 @@ from typing import Callable
 from . import _native
 from ._calls import calls, has_started, warn
 from ._cluster import Cluster
-from ._errors import GrantLost, translated
+from ._errors import AttemptReplaced, GrantLost, translated
 from ._reply import Reply
 from ._settings import GrantArguments
 from ._threads import Caller
@@ -98,8 +98,22 @@ class Session:
                 self.native.check()
         except GrantLost as lost:
             if not self.is_ended and not self.is_unaware:
+                self.explain(lost)
                 return self.cause or lost
         return self.cause or self._loss_at_end
+
+    def explain(self, loss: GrantLost) -> None:
+        """Gives a step's `AttemptReplaced` the advice for a step, in place of that for a task."""
+        step = self.arguments.step
+        if step is None or not isinstance(loss, AttemptReplaced):
+            return
+        message = (
+            f"ATTEMPT_REPLACED: step {step.number} of the run that holds "
+            f"{self.arguments.scope!r} is over: its retry or a later step has begun, or it was "
+            "given up; stop, and leave the run to them; if steps run side by side, give them "
+            "beside_from"
+        )
+        loss.args = (message,)
 
     def make_aware(self) -> None:
         if self.is_unaware:

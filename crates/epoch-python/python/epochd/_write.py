@@ -39,7 +39,7 @@ class Write:
     intent: str | None
     payload: bytes | str | None
     expected_revision: int | None
-    #: The digest of the statement of a `Grant.execute` that has no payload.
+    #: The digest of a `Grant.execute`'s statement, and of its parameters if it has no payload.
     statement: bytes | None = None
     #: Whether the guard gets `statement` as the payload's digest.
     presents_statement: bool = False

@@ -51,12 +51,12 @@ export function take(lease: Lease, write: Write, route: object): () => void {
   return () => void keep((use) => use !== own);
 }
 
-/** Builds the error of a write that has no payload of its own, and whose intent names another action. */
+/** Builds the error of a write whose intent names another action. */
 export function reused({ scope, intent, payload }: Write, detail: Detail = {}): IntentReused {
   const message =
     `INTENT_REUSED: the intent ${JSON.stringify(intent)} names another action in ${JSON.stringify(scope)}, so nothing ` +
     "was written; use one intent for each action, as in g.taskIntent('debit') and g.taskIntent('credit'). If this " +
-    `is a retry with other values, give execute a payload that all its tries share ${UPGRADE_STEP}`;
+    `retries one statement with other values, give execute a payload that all its tries share ${UPGRADE_STEP}`;
   const error = new IntentReused(message, { reason: 'INTENT_REUSED', scope, intent, ...detail });
   return Object.assign(error, { intent, payload });
 }

@@ -48,7 +48,9 @@ export function checkWrite(lease: Lease, options: WriteOptions): Write {
 
 /** Makes `statement` the payload of a write that has none. A task's attempts may differ in their values. */
 export function withStatement(write: Write, statement: Statement): Write {
-  if (write.intent === undefined || write.payload !== undefined || isTaskIntent(write.intent)) return write;
+  if (write.intent === undefined || isTaskIntent(write.intent)) return write;
+  // A payload lets a retry have other parameters, but not another statement.
+  if (write.payload !== undefined) return { ...write, action: statementDigest({ ...statement, params: [] }) };
   return { ...write, digest: statementDigest(statement), isDerived: true, action: undefined };
 }
 

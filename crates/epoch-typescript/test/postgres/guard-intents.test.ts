@@ -112,7 +112,26 @@ test("grants that name one attempt share its intents, and another scope's are ap
   assert.deepEqual(await admin('SELECT count(*)::int FROM epoch_guard.intent WHERE scope = $1', other.scope), [1]);
 });
 
-test('a payload replaces the statement, and a parameter without a stable form needs one', async (t) => {
+for (const payload of ['', 'the job']) {
+  test(`the payload "${payload}" does not make another statement a retry`, async (t) => {
+    const [{ root }, { id, scope, insert, stored }] = [await opened(t, 'pg'), subject()];
+    const named = { intent: id, payload };
+    const credit = (g: Grant) => g.execute(root, insert('credit'), [], named);
+    for (const attempt of [1, 2]) {
+      await withAttempt({ task: id, attempt }, async () => {
+        await client.withGrant(scope, { barriers: [root] }, async (g) => {
+          assert.equal((await g.execute(root, NOTE, [id, 'debit'], named)).replayed, attempt === 2);
+          assert.equal((await g.execute(root, NOTE, [id, 'later'], named)).replayed, true);
+          await assert.rejects(credit(g), REUSED);
+        });
+        await assert.rejects(client.withGrant(scope, credit), REUSED);
+      });
+    }
+    assert.deepEqual(await stored(), ['debit']);
+  });
+}
+
+test('a payload replaces the parameters, and a parameter without a stable form needs one', async (t) => {
   const [{ root }, { scope }] = [await opened(t, 'pg'), subject()];
   await using g = await client.grant(scope);
   const write = (text: string, payload?: string) =>

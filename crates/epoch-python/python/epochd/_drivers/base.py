@@ -99,6 +99,13 @@ class Driver(ABC):
         """Returns the application's statement in a form that `statement_digest` takes."""
         return sql
 
+    def shape_of(self, sql: Any) -> str:
+        """Returns the application's statement as text, with its names and without its values."""
+        kinds = {kind.__name__ for kind in type(sql).__mro__}
+        if kinds & {"Composed", "Template"}:
+            return "".join(map(self.shape_of, sql))
+        return repr(sql) if "Identifier" in kinds else self.text_of(sql)
+
     def can_pipeline(self) -> bool:
         """Whether `pipeline` works on this connection now. The connection must be idle."""
         return False

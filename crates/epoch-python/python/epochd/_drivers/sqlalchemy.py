@@ -75,6 +75,9 @@ class SqlAlchemy(Driver):
         compiled = sql.compile(dialect=self._bind.dialect)
         return str(compiled), compiled.params
 
+    def shape_of(self, sql: Any) -> str:
+        return sql if isinstance(sql, str) else str(sql.compile(dialect=self._bind.dialect))
+
     async def in_transaction(self) -> bool:
         return bool(self._given.in_transaction())
 
