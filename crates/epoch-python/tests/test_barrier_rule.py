@@ -213,8 +213,10 @@ def test_each_step_needs_a_barrier_of_its_own(
     with client.resume(handle, step=1, barriers=[db]) as g:
         g.execute(db, "SELECT")
     store = epochd.ObjectStore(tmp_path)
-    with client.resume(handle, step=2, beside_from=1, barriers=[store]) as g, refused():
+    step = client.resume(handle, step=2, beside_from=1, barriers=[store])
+    with step as g, refused() as refusal:
         g.execute(db, "SELECT")
+    refusal.match(r"give connect\(\) barriers=.*every step.*start the run again")
     client.release(handle)
 
 

@@ -18,8 +18,9 @@ from test_postgres import Report
 import epochd
 
 
-def refused() -> Any:
-    return pytest.raises(epochd.UsageError, match="in a transaction already.*commit or roll")
+def refused(advice: str = r"barriers=\[\].*admit\(\)") -> Any:
+    message = f"in a transaction already.*commit or roll.*{advice}"
+    return pytest.raises(epochd.UsageError, match=message)
 
 
 @in_event_loop
@@ -48,7 +49,7 @@ async def test_the_callers_own_transaction_is_left_as_it_is(
     async def is_left_alone() -> None:
         with refused():
             await done(g.advance(db.connection))
-        with refused():
+        with refused("call admit"):
             async with entered(g.transaction(db.connection)):
                 pass
 

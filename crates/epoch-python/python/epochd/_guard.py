@@ -28,6 +28,14 @@ ROLLED_BACK = (
     "the transaction has ended with a rollback inside its block, and what it wrote is not stored; "
     "to undo a transaction, raise an error, and catch it outside the block"
 )
+_BARRIER_FOR_GRANT = (
+    "give connect() or this grant barriers=[the pool or connection], or barriers=[] if it reads "
+    "only inside guarded transactions"
+)
+_BARRIER_FOR_RUN = (
+    "give connect() barriers=[the pool or connection], so that every step of the run raises it, "
+    "and start the run again: an earlier step may have read without the barrier"
+)
 #: Above READ COMMITTED, a barrier fails with this SQLSTATE if it waits for the previous holder's
 #: transaction and that transaction commits.
 _SERIALIZATION_FAILURE = "40001"
@@ -202,11 +210,11 @@ class Guard(ABC):
         return
 
     def _no_barrier(self) -> UsageError:
+        next_step = _BARRIER_FOR_RUN if self.lease.is_step else _BARRIER_FOR_GRANT
         return UsageError(
             f"{self.lease.arguments.scope!r} has had no barrier in this database, so an earlier "
-            "holder may have written after this worker's reads; give connect() or this grant "
-            "barriers=[the pool or connection], or barriers=[] if it reads only inside guarded "
-            f"transactions {upgrade_step('Name the barriers')}"
+            f"holder may have written after this worker's reads; {next_step} "
+            f"{upgrade_step('Name the barriers')}"
         )
 
     async def _keep_for(self, admitted: Admitted) -> None:
@@ -234,8 +242,10 @@ class Guard(ABC):
 
     async def _raise_barrier(self) -> bool:
         next_step = (
-            "a barrier must commit by itself, so commit or roll back first, raise it on another "
-            "connection, or call admit() in this transaction before you read"
+            "a barrier must commit by itself, so commit or roll back first, or take the grant "
+            "before the transaction begins; where you cannot, as under Django's ATOMIC_REQUESTS, "
+            "give the grant barriers=[] and this database no barrier in connect(), and call "
+            "admit() before you read"
         )
         if not await self.driver.can_begin():
             # Commit the implicit transaction, because its snapshot may be older than the fence. The

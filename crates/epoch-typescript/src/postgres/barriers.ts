@@ -29,10 +29,13 @@ export function namesakeEpoch(lease: Lease, route: object): number | undefined {
   return raised.get(lease)?.find((barrier) => databaseName(barrier) === name)?.epoch;
 }
 
-export function withoutBarrier({ scope }: Lease): UsageError {
+export function withoutBarrier({ scope, isStep }: Lease): UsageError {
+  const nextStep = isStep
+    ? 'give connect() barriers: [pool], so that every step of the run raises it, and start the run again: an ' +
+      'earlier step may have read without the barrier'
+    : 'give connect() or this grant barriers: [pool], or barriers: [] if it reads only inside guarded transactions';
   return new UsageError(
     `${JSON.stringify(scope)} has had no barrier in this database, so an earlier holder may have written after this ` +
-      "worker's reads; give connect() or this grant barriers: [pool], or barriers: [] if it reads only inside " +
-      `guarded transactions ${upgradeStep('Name the barriers')}`,
+      `worker's reads; ${nextStep} ${upgradeStep('Name the barriers')}`,
   );
 }

@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { test, type TestContext } from 'node:test';
 import { connect, type Fetch, type Grant, type ResumeOptions, withAttempt } from 'epochd';
+import { RAISE_BARRIER } from '../../src/lease.js';
 import { IS_LONG } from '../support/cluster.js';
 import { type Db, DRIVERS, ORMS } from './drivers.js';
 import { client, nodes, opened, subject } from './stage.js';
@@ -43,6 +44,17 @@ test('a step that only reads loses no update to a stuck step', async (t) => {
   };
   await assert.rejects(addTen(), { name: 'UsageError', message: /^each step.*"Name the barriers"/ });
   await addTen([db.root]);
+});
+
+test('a step without a barrier is told to name it for the whole run', async (t) => {
+  const db = await opened(t, 'pg');
+  const { handle, insert, stored } = await run(t, db);
+  const gateway = { [RAISE_BARRIER]: () => Promise.resolve() };
+  await using other = connect({ endpoints: nodes.endpoints, barriers: [gateway] });
+  const write = other.withResumed(handle, { step: 1 }, (g) => g.execute(db.root, insert('stale')));
+  const message = /give connect\(\) barriers: .*every step.*start the run again.*"Name the barriers"/;
+  await assert.rejects(write, { name: 'UsageError', message });
+  assert.deepEqual(await stored(), []);
 });
 
 test("a step's intent may be built from the run's id, and not from the epoch", async (t) => {

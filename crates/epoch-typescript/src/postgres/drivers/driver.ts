@@ -121,7 +121,7 @@ export function notATransaction(cause: string, example = 'grant.transaction(db, 
 export function inTransactionAlready(): UsageError {
   return new UsageError(
     'the connection is in a transaction already, and this call must commit by itself; give it the pool, ' +
-      'or call `await grant.admit(tx)` in that transaction before you read',
+      'or give the grant barriers: [] and call `await grant.admit(tx)` in that transaction before you read',
   );
 }
 
