@@ -80,7 +80,7 @@ def test_without_a_task_equal_writes_are_forwarded_unless_one_got_no_answer(
 ) -> None:
     api = stage.api()
     gateway = epochd.Gateway(url := stage.gateway(api.url))
-    with pytest.raises(epochd.CallInDoubt), client.grant(new_job()) as g:
+    with pytest.raises(epochd.CallInDoubt, match=NAME_IT), client.grant(new_job()) as g:
         view = http.bound(gateway, g)
         for _ in range(2):
             view.post(f"{url}/mail")

@@ -22,7 +22,7 @@ const shop = new Gateway(await startGateway(api, `--config=${folder}/routes.toml
 
 const post = (g: Grant, path: string, key?: string) =>
   shop.bind(g).fetch(path, { method: 'POST', headers: key ? { 'Idempotency-Key': key } : {} });
-const asksForName = (kind: typeof UsageError | typeof IntentReused) => (error: unknown) =>
+const asksForName = (kind: typeof UsageError | typeof IntentReused | typeof CallInDoubt) => (error: unknown) =>
   error instanceof kind && error.message.includes('"Name each write through a gateway"');
 
 beforeEach(() => {
@@ -71,7 +71,7 @@ test('without a task, equal writes are forwarded, unless one got no answer', asy
     await post(g, '/another');
     await upload();
   });
-  await assert.rejects(work, CallInDoubt);
+  await assert.rejects(work, asksForName(CallInDoubt));
   assert.deepEqual(seen, ['POST /mail', 'POST /mail', 'POST /hang', 'POST /another']);
 });
 
