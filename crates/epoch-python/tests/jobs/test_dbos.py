@@ -76,3 +76,9 @@ def test_a_run_that_has_lost_its_grant_fails_without_a_write(
     assert ended.returncode == 1
     assert "GrantLost" in ended.stderr
     assert site.bodies("report", report_id) == []
+
+
+def test_a_wrong_call_is_not_retried(site: Site) -> None:
+    ended = run_example(uuid.uuid4().hex, "no scope has\nthis name")
+    assert ended.returncode == 1
+    assert "UsageError" in ended.stderr and "DBOSMaxStepRetriesExceeded" not in ended.stderr

@@ -19,8 +19,8 @@ step = DBOS.step(
     retries_allowed=True,
     max_attempts=20,
     max_interval_seconds=60,  # nothing renews the grant during a back-off, so stay below the TTL
-    # A lost grant never comes back, and what the workflow has read is stale.
-    should_retry=lambda error: not isinstance(error, epochd.GrantLost),
+    # A lost grant never comes back, and no retry mends a wrong call.
+    should_retry=lambda error: not isinstance(error, (epochd.GrantLost, epochd.UsageError)),
 )
 
 
