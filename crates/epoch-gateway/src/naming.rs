@@ -90,7 +90,8 @@ impl Block {
 pub(crate) fn unanswered() -> Refusal {
     let detail = format!(
         "an equal write got no answer and may have taken effect, so this one was not forwarded; \
-         check what became of that write; so that a write can be retried, {HOW_TO_NAME}"
+         check what became of that write; so that a write can be retried, {HOW_TO_NAME} \
+         {UPGRADE_STEP}"
     );
     Refusal::new(Reason::CallInDoubt, detail)
 }

@@ -3,7 +3,7 @@
 // Only the gateway knows whether a call is a write, and whether its route names it. So the library reports each
 // repetition of an unanswered call, and the gateway ignores that for all other calls.
 
-import { CallInDoubt, type EpochError, fromGateway, type UsageError } from '../errors.js';
+import { fromGateway, type UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { requireStable } from '../step.js';
 import { type Fields, NAME_EACH_WRITE, Tries } from './tries.js';
@@ -30,13 +30,6 @@ export class Call extends Tries {
     const { unanswered, delegated } = this.lease.gatewayCalls;
     const isUnanswered = unanswered.has(this.digest) || [...delegated.values()].includes(this.digest);
     return isUnanswered ? { ...fields, unanswered: true } : fields;
-  }
-
-  protected override errorFor(refusal: EpochError): EpochError {
-    // Only the repetition of an unnamed write is in doubt without a call in the ledger.
-    const isUnnamed = refusal instanceof CallInDoubt && !refusal.detail.call;
-    if (!isUnnamed || refusal.message.includes(NAME_EACH_WRITE)) return super.errorFor(refusal);
-    return super.errorFor(new CallInDoubt(`${refusal.message} ${NAME_EACH_WRITE}`, refusal.detail));
   }
 
   recordNoAnswer(): void {

@@ -6,7 +6,7 @@ reports each repetition of an unanswered call, and the gateway ignores that for 
 
 from __future__ import annotations
 
-from .._errors import CallInDoubt, Error, UsageError, from_gateway
+from .._errors import UsageError, from_gateway
 from .._lease import Lease
 from .tries import NAME_EACH_WRITE, Fields, Tries
 
@@ -30,13 +30,6 @@ class Call(Tries):
         if self.lease.task is None and self.digest in self._calls.unanswered:
             fields["unanswered"] = True
         return fields
-
-    def error_for(self, refusal: Error) -> Error:
-        # Only the repetition of an unnamed write is in doubt without a call in the ledger.
-        is_unnamed = isinstance(refusal, CallInDoubt) and refusal.call is None
-        if is_unnamed and NAME_EACH_WRITE not in str(refusal):
-            refusal.args = (f"{refusal} {NAME_EACH_WRITE}",)
-        return super().error_for(refusal)
 
     def record_no_answer(self) -> None:
         self._calls.unanswered.add(self.digest)
