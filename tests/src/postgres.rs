@@ -5,9 +5,10 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use epoch_guard::postgres::{STEPS, Schema, VERSION};
+use epoch_guard::postgres::{Schema, VERSION, install_sql};
 pub use epoch_launcher::postgres::program;
 use epoch_launcher::postgres::{Data, LOOPBACK, LocalPgBouncer, LocalPostgres, PostgresOptions};
+use epoch_launcher::stdout_of;
 use tempfile::NamedTempFile;
 use tokio::process::Command;
 
@@ -15,6 +16,30 @@ use crate::command_line::{ProcessOutput, run};
 
 fn url(port: u16, user: &str, database: &str) -> String {
     format!("postgresql://{user}@{LOOPBACK}:{port}/{database}")
+}
+
+/// Returns the script `tests/samples/guard-NAME.sql.gz`.
+///
+/// # Errors
+/// There is no such sample.
+pub fn guard_sample(name: &str) -> Result<String> {
+    let file = format!("{}/samples/guard-{name}.sql.gz", env!("CARGO_MANIFEST_DIR"));
+    let mut gzip = std::process::Command::new("gzip");
+    Ok(String::from_utf8(stdout_of(gzip.args(["-dc", &file]))?)?)
+}
+
+/// Returns a script that installs the guard of `version`. The older ones come from the output of
+/// `epochctl guard sql` in version 0.2.0, which has one transaction for each.
+///
+/// # Errors
+/// The sample cannot be read.
+pub fn guard_sql(version: i32) -> Result<String> {
+    if version == VERSION {
+        return Ok(install_sql(&Schema::default()));
+    }
+    let steps = guard_sample("steps")?;
+    let steps = steps.split_inclusive("\nCOMMIT;\n");
+    Ok(steps.take(version.try_into()?).collect())
 }
 
 /// A PostgreSQL server with the superuser `test`, and without passwords or `fsync`.
@@ -131,7 +156,7 @@ impl Postgres {
         self.guarded_database_at(VERSION, name, pin, chain).await
     }
 
-    /// Like [`guarded_database`](Self::guarded_database), with only the steps up to `version`.
+    /// Like [`guarded_database`](Self::guarded_database), with the guard of `version`.
     ///
     /// # Errors
     /// A statement fails.
@@ -142,15 +167,14 @@ impl Postgres {
         pin: &str,
         chain: &str,
     ) -> Result<()> {
-        let steps = STEPS.iter().filter(|step| step.version <= version);
-        let steps: String = steps.map(|step| step.sql(&Schema::default())).collect();
+        let guard = guard_sql(version)?;
         let script = format!(
             "SELECT 'CREATE ROLE guard_owner', 'CREATE ROLE app LOGIN'
                 WHERE to_regrole('app') IS NULL \\gexec
             CREATE DATABASE {name} OWNER guard_owner;
             \\connect {name}
             SET ROLE guard_owner;
-            {steps}
+            {guard}
             SELECT epoch_guard.pin('{pin}'), epoch_guard.allow('app');
             SELECT epoch_guard.import_bundles('{chain}');"
         );

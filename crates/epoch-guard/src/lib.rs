@@ -68,7 +68,7 @@
 //! | | `sqlite_format.rs`, `sqlite_format/` | The stored format, which Python shares: statements, default bounds and valid settings. |
 //! | | `../sql/sqlite/` | The tables, and the triggers that expire intents and forget scopes. |
 //! | PostgreSQL | `../sql/postgres-source/` | The guard itself, in SQL, by subject. Its README says how to review it, and how to change it. |
-//! | | `../sql/postgres/` | The numbered steps that install and upgrade it. `postgres/schema.rs` lists them. |
+//! | | `postgres/install.rs` | Joins those files into the script that installs or upgrades the guard. |
 //! | | `postgres/` | Calling that SQL: writes in `postgres/guard.rs` and `postgres/batch.rs`, barriers and bundles in `postgres/operate.rs`. A new driver implements `postgres/driver.rs`, as `postgres/with_sqlx.rs` does, and adds its error to `postgres/server_error.rs`. |
 //! | The gateway's ledger of effects | `ledger.rs` | The types that `sqlite/ledger.rs` and `postgres/ledger.rs` share. |
 //! | A fence as one document | `document.rs`, `document/` | The decision and the stored form, for objects and git. `document/intents.rs` has the lifetime of intents, `document/retention.rs` the floors, and `document/prune.rs` what a prune may remove. |
@@ -82,7 +82,7 @@
 //!   would pass.
 //! - All guards decide alike. A change of the decision goes into [`epoch_core::decide()`], the SQL,
 //!   and the cases in `../vectors/decisions.txt`.
-//! - A released SQL step never changes, because installed guards do not run it again.
+//! - A change to a released PostgreSQL guard needs a new version, or installed guards do not get it.
 //! - A fence document is replaced only if it is unchanged, and no two of its versions are equal.
 
 #[cfg(feature = "conformance")]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import gzip
 import json
 import os
 import subprocess
@@ -37,6 +38,15 @@ def epochctl(*arguments: str) -> Any:
     ran = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
     assert ran.returncode == 0, ran.stderr
     return json.loads(ran.stdout)
+
+
+def guard_sql(version: int | None = None) -> str:
+    """Returns the script that installs the PostgreSQL guard, or the guard of an older version."""
+    if version is None:
+        return str(epochctl("guard", "sql")["sql"])
+    sample = TESTS.parents[2] / "tests/samples/guard-steps.sql.gz"
+    steps = gzip.decompress(sample.read_bytes()).decode().split("\nCOMMIT;\n")
+    return "".join(f"{step}\nCOMMIT;\n" for step in steps[:version])
 
 
 def holder_of(scope: str) -> str | None:

@@ -16,7 +16,7 @@ from psycopg_pool import ConnectionPool
 from servers import Servers
 from support import epochctl, former_grant, holder_of, in_event_loop
 from test_execute import round_trips, wait_until_blocked
-from test_postgres import STEPS, install
+from test_postgres import install
 
 import epochd
 
@@ -125,7 +125,7 @@ def test_a_grants_list_adds_to_the_clients_and_an_empty_one_waives_the_rule(
 def test_a_barrier_counts_for_every_way_to_its_database_and_for_no_other_database(
     client: epochd.Client, db: Db, database_url: str, pooler_url: str, empty_url: str, scope: str
 ) -> None:
-    install(empty_url, STEPS)
+    install(empty_url)
     with ExitStack() as stack:
         pool = stack.enter_context(ConnectionPool(database_url, min_size=1, open=False))
         pooled = stack.enter_context(psycopg.connect(pooler_url, prepare_threshold=None))
@@ -153,7 +153,7 @@ def test_the_rule_adds_no_round_trip(
                 g.execute(db, "SELECT")
         return len(trips)
 
-    install(empty_url, STEPS)
+    install(empty_url)
     with psycopg.connect(empty_url, autocommit=True) as first:
         first.execute("SELECT epoch_guard.configure('skew', '0')")
         count([first])

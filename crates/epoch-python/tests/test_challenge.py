@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from typing import Any
 
 import psycopg
 import pytest
 from databases import Database, done, entered
 from support import former_grant, in_event_loop, revoke
-from test_postgres import STEPS
+from test_postgres import install
 
 import epochd
 
@@ -20,10 +19,7 @@ def copy_url(admin: psycopg.Connection[Any], empty_url: str) -> str:
 
     The guard in the copy cannot know which fences it lacks.
     """
-    with psycopg.connect(empty_url, autocommit=True) as db:
-        for step in STEPS:
-            db.execute(step.read_bytes())
-        db.execute("SELECT epoch_guard.pin(%s)", [os.environ["EPOCHD_TEST_PIN"]])
+    install(empty_url)
     name = empty_url.rpartition("/")[2]
     admin.execute(f"CREATE DATABASE {name}_copy TEMPLATE {name}".encode())
     return f"{empty_url}_copy"

@@ -25,7 +25,7 @@ from psycopg.rows import dict_row
 from sqlalchemy.orm import DeclarativeBase, mapped_column
 from support import PATIENCE, former_grant, holder_of, in_event_loop, revoke, until
 from test_commits import Gate, gate, losing
-from test_postgres import STEPS, install
+from test_postgres import install
 
 import epochd
 from epochd._one_statement import statement_starts
@@ -150,7 +150,7 @@ def test_a_grants_first_and_later_writes_take_one_round_trip(
     autocommit: bool,
     is_step: bool,
 ) -> None:
-    install(empty_url, STEPS[:18])
+    install(empty_url, 18)
     with psycopg.connect(empty_url, autocommit=True, row_factory=dict_row) as db:
         # Set `skew` to 0, because the guard challenges grants made within `skew` of the server's
         # start.
@@ -400,7 +400,7 @@ def test_open_transactions_count_as_for_a_block(
 def test_an_older_guard_takes_a_transaction(
     client: epochd.Client, empty_url: str, scope: str, step: int
 ) -> None:
-    install(empty_url, STEPS[:step])
+    install(empty_url, step)
     with psycopg.connect(empty_url) as db, client.grant(scope) as g:
         assert [g.execute(db, "SELECT").revision for _ in range(2)] == [1, 2]
 

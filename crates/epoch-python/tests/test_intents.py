@@ -24,7 +24,7 @@ from databases import Database, done, engine_of, entered, insert
 from psycopg.types.json import Jsonb
 from psycopg.types.range import Range
 from support import TESTS, in_event_loop
-from test_postgres import STEPS, install
+from test_postgres import install
 
 import epochd
 from epochd._statement_digest import statement_digest
@@ -235,7 +235,7 @@ def test_an_attempts_grants_share_its_intents(
 def test_a_tasks_intent_serves_once_in_each_scope_and_database(
     client: epochd.Client, db: Db, empty_url: str, scope: str
 ) -> None:
-    install(empty_url, STEPS)
+    install(empty_url)
     with psycopg.connect(empty_url) as other:
         for attempt in (1, 2):
             with epochd.attempt(scope, attempt):

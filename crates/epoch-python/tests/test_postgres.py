@@ -19,18 +19,15 @@ import pytest
 import sqlalchemy
 from databases import BOUND, POOLED, POSTGRES, Database, done, engine_of, entered
 from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, scoped_session, sessionmaker
-from support import TESTS, former_grant, in_event_loop, revoke, until
+from support import former_grant, guard_sql, in_event_loop, revoke, until
 
 import epochd
 from epochd._drivers import is_disconnect
 
-STEPS = sorted((TESTS.parents[1] / "epoch-guard/sql/postgres").iterdir())
 
-
-def install(url: str, steps: list[Path] = STEPS) -> None:
+def install(url: str, version: int | None = None) -> None:
     with psycopg.connect(url, autocommit=True) as db:
-        for step in steps:
-            db.execute(step.read_bytes())
+        db.execute(guard_sql(version).encode())
         db.execute("SELECT epoch_guard.pin(%s)", [os.environ["EPOCHD_TEST_PIN"]])
 
 
@@ -58,8 +55,7 @@ def test_a_guard_in_another_schema_says_what_it_lacks_and_is_given_its_bundles(
                 g.admit(db, expected_revision=7)
 
         fails(epochd.NotReady, "epochctl guard install")
-        for step in STEPS:
-            admin.execute(step.read_text().replace("epoch_guard", '"user"').encode())
+        admin.execute(guard_sql().replace("epoch_guard", '"user"').encode())
         fails(epochd.NotReady, "allow")
         admin.execute("""SELECT "user".allow('app')""")
         fails(epochd.NotReady, "pin")
@@ -178,7 +174,7 @@ def test_an_older_guard_still_admits_and_refuses(
     client: epochd.Client, empty_url: str, scope: str, step: int
 ) -> None:
     old = former_grant(client, scope)
-    install(empty_url, STEPS[:step])
+    install(empty_url, step)
     with psycopg.connect(empty_url, autocommit=True) as db, client.grant(scope) as g:
         with g.transaction(db) as admission:
             assert admission.revision == 1
@@ -234,7 +230,7 @@ async def test_a_terminated_session_is_told_from_other_errors(database: Database
 def test_one_grant_writes_to_a_current_guard_and_to_one_of_step_6_in_turn(
     client: epochd.Client, database_url: str, empty_url: str, scope: str
 ) -> None:
-    install(empty_url, STEPS[:6])
+    install(empty_url, 6)
     with psycopg.connect(database_url) as new, psycopg.connect(empty_url) as old:
         with client.grant(scope) as g:
             revisions = [g.admit(db).revision for db in (new, old, new, old)]

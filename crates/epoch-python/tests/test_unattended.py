@@ -19,11 +19,20 @@ from typing import Any
 import psycopg
 import pytest
 from servers import PROTECT, TABLE, Server, Servers
-from support import IS_LONG, PATIENCE, TESTS, Workers, epochctl, former_grant, holder_of, until
+from support import (
+    IS_LONG,
+    PATIENCE,
+    TESTS,
+    Workers,
+    epochctl,
+    former_grant,
+    guard_sql,
+    holder_of,
+    until,
+)
 
 import epochd
 
-STEPS = sorted((TESTS.parents[1] / "epoch-guard/sql/postgres").iterdir())
 SAMPLE = TESTS.parents[2] / "tests/samples/guard-6.sql.gz"
 COPIES = ["standby", "base_backup", "dump", "logical_replica"]
 
@@ -283,8 +292,7 @@ def test_a_stored_guard_of_step_6_upgrades_whole(servers: Servers) -> None:
     tables = [f"TABLE epoch_guard.{name}" for name in ("fence", "intent", "refusal", "config")]
     stored = [server.sql(table, "test") for table in tables]
     assert stored[0] and stored[1]
-    for step in STEPS[6:]:
-        server.sql(step.read_text(), "test")
+    server.sql(guard_sql(), "test")
     # The upgrade changes only one value: intents_per_scope goes from its old default to unlimited.
     (config,) = stored[3]
     at = config.index(10_000)
@@ -322,7 +330,7 @@ def test_a_guard_of_step_6_upgrades_under_load(
         until(lambda: any(it.done() for it in plain) or server.sql(writing) == [(count,)])
 
     server = servers.empty(managed=False)
-    steps = "".join(step.read_text() for step in STEPS[:6])
+    steps = guard_sql(6)
     chain = subprocess.check_output([os.environ["EPOCHCTL_BIN"], "key", "bundle"], text=True)
     server.sql(f"""CREATE SCHEMA epoch_guard AUTHORIZATION owner; SET ROLE owner; {steps}
         SELECT epoch_guard.pin('{os.environ["EPOCHD_TEST_PIN"]}'), epoch_guard.allow('app');
@@ -346,7 +354,7 @@ def test_a_guard_of_step_6_upgrades_under_load(
             stop.set()
         for writer in plain:
             writer.result()
-    assert (status["version"], status["problems"]) == (len(STEPS), [])
+    assert (status["version"], status["problems"]) == (epochctl("guard", "sql")["version"], [])
     assert "ERROR" not in (server.folder / "log").read_text()
     revisions = server.sql(
         "SELECT sum(revision) - (SELECT count(*) FROM entry) FROM epoch_guard.fences"

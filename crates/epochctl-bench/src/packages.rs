@@ -23,7 +23,7 @@ use tokio::process::{Child, ChildStdout};
 
 const PYTHON_WORKER: &str = include_str!("../workers/worker.py");
 const NODE_WORKER: &str = include_str!("../workers/worker.js");
-/// The guard's steps, in a baseline's folder.
+/// The script that installs the guard, in a baseline's folder.
 pub(crate) const BASELINE_GUARD: &str = "guard.sql";
 /// How many lines of a failed worker's stderr the error includes.
 const LOG_LINES: usize = 30;

@@ -64,7 +64,7 @@ BEGIN
     IF cardinality(unseen) = 0 THEN
         RETURN false;
     ELSIF NOT EXISTS (SELECT FROM epoch_guard.migration WHERE version = 15) THEN
-        -- This transaction's snapshot is from before SQL step 15, which created `seen_trigger`. Every
+        -- This transaction's snapshot is from before version 15, which created `seen_trigger`. Every
         -- trigger would wrongly look unseen.
         RETURN false;
     END IF;

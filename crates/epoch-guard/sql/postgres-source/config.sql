@@ -26,7 +26,7 @@ CREATE TABLE epoch_guard.config (
     single boolean PRIMARY KEY DEFAULT true CHECK (single),
     -- The generation rises with each change of this row, which invalidates all cached certificates.
     generation bigint NOT NULL DEFAULT 1,
-    -- These two columns are read only when a guard is upgraded from SQL step 6.
+    -- These two columns are read only when a guard is upgraded from version 6.
     database_id bigint NOT NULL DEFAULT epoch_guard.database_id(),
     timeline text NOT NULL DEFAULT epoch_guard.timeline(),
 

@@ -167,8 +167,8 @@ CREATE FUNCTION epoch_guard.sweep_fences(page bigint, config epoch_guard.config)
 LANGUAGE plpgsql AS $$
 DECLARE
     now_ms CONSTANT bigint := epoch_guard.agreed_now_ms();
-    -- Before SQL step 17, `admitted_in` held NULL or a hash instead of a time. A fence with such a
-    -- value counts as last used when that step was applied.
+    -- Before version 17, `admitted_in` held NULL or a hash instead of a time. A fence with such a
+    -- value counts as last used when that version was installed.
     upgraded_ms CONSTANT bigint :=
         (SELECT epoch_guard.to_ms(applied_at) FROM epoch_guard.migration WHERE version = 17);
     unused text[];

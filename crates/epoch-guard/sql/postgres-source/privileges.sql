@@ -5,7 +5,7 @@
 -- itself.
 --
 -- PostgreSQL lets PUBLIC call each new function, and ALTER DEFAULT PRIVILEGES can grant access to each
--- new table. So every step calls set_privileges() before its commit.
+-- new table. So main.sql ends with set_privileges().
 
 -- Returns who may use an object besides the owner: 'everyone', 'writers' (the roles given to allow()),
 -- or 'gateways'. Any other object is for the owner alone.

@@ -1,21 +1,20 @@
 -- The guard's version, and the rows of a new guard.
 --
--- Invariant: `migration` lists the installed steps without a gap. Clients rely on it to refuse a
+-- Invariant: `migration` lists the installed versions without a gap. Clients rely on it to refuse a
 -- guard that lacks what they need, or that has changed in a way that they do not know.
 
--- The installed steps (schema migrations). Each step inserts its row before it does anything else, so a
--- concurrent installer waits for that step. A client refuses the schema if it finds an unknown step
--- that is marked as breaking.
+-- The guard's version, and all versions below it. A client refuses the schema if it finds an unknown
+-- version that is marked as breaking.
 CREATE TABLE epoch_guard.migration (
     version integer PRIMARY KEY,
     breaking boolean NOT NULL,
     applied_at timestamptz NOT NULL DEFAULT now(),
-    -- This foreign key ensures that no step is skipped.
+    -- This foreign key ensures that no version is skipped.
     previous integer GENERATED ALWAYS AS (nullif(version - 1, 0)) STORED
         REFERENCES epoch_guard.migration
 );
 
--- Refuses a guard that the client cannot use. `known` is the step that the client needs. Libraries call
+-- Refuses a guard that the client cannot use. `known` is the version that the client needs. Libraries call
 -- this with each write, so it sets no search_path, and every name is schema-qualified.
 CREATE FUNCTION epoch_guard.require_version(known integer) RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER AS $$
@@ -32,12 +31,12 @@ BEGIN
     RETURN true;
 END $$;
 
--- Inserts the initial rows of a guard that has none, as after a schema-only dump. Steps 1 to 6 are
--- marked as breaking. scripts/guard-step enters the number of each new step here.
+-- Inserts the initial rows of a new guard, or of one that was restored from a schema-only dump. Versions
+-- 1 to 6 are marked as breaking.
 CREATE PROCEDURE epoch_guard.refill() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF NOT EXISTS (SELECT FROM epoch_guard.migration) THEN
-        INSERT INTO epoch_guard.migration SELECT step, step <= 6 FROM generate_series(1, 22) step;
+        INSERT INTO epoch_guard.migration SELECT version, version <= 6 FROM generate_series(1, 22) version;
         INSERT INTO epoch_guard.config (database_id, timeline, intents_per_scope)
         VALUES (0, '', epoch_guard.unlimited());
         INSERT INTO epoch_guard.last_reseed DEFAULT VALUES;

@@ -1,4 +1,4 @@
-//! The guard for PostgreSQL. It is plain SQL ([`STEPS`]), which the database runs itself.
+//! The guard for PostgreSQL. It is plain SQL ([`install_sql`]), which the database runs itself.
 //!
 //! [`PostgresGuard`] calls that SQL. With the feature `tokio-postgres` it takes a
 //! `tokio_postgres::Client`, and with `sqlx` a `sqlx::PgConnection` (from a pool:
@@ -13,6 +13,7 @@ mod driver;
 mod error;
 mod guard;
 mod hosts;
+mod install;
 #[cfg(feature = "ledger")]
 mod ledger;
 mod nesting;
@@ -31,11 +32,12 @@ pub use driver::{Connection, Isolation, Transaction};
 pub use error::{GuardError, WriteError};
 pub use guard::PostgresGuard;
 pub use hosts::split_hosts;
+pub use install::install_sql;
 pub use operate::{FenceRecord, RefusalRecord};
 pub use refusal::SqlRefusal;
 #[cfg(feature = "ledger")]
 pub(crate) use refusal::deserialize_reason;
 pub use request::{Admitted, Write};
-pub use schema::{STEPS, Schema, SchemaError, Step, VERSION};
+pub use schema::{Schema, SchemaError, VERSION};
 #[cfg(feature = "sqlx")]
 pub use with_sqlx::connect_options;

@@ -1,96 +1,17 @@
-//! The guard's SQL, as numbered steps, and the schema that it is installed in.
-//!
-//! Read and change the guard in `sql/postgres-source/`. `scripts/guard-step` makes the next step from
-//! that, and enters it here.
+//! The schema that the guard is installed in, and its version.
 
 use std::fmt;
 use std::str::FromStr;
 
 /// The schema's name in the SQL files. They use this word for nothing else.
-const DEFAULT_SCHEMA: &str = "epoch_guard";
+pub(super) const DEFAULT_SCHEMA: &str = "epoch_guard";
 /// The longest schema name. PostgreSQL truncates longer names.
 const NAME_BYTES_MAX: usize = 63;
 
-/// The last step.
+/// The version of the guard that this crate installs.
 pub const VERSION: i32 = 22;
-/// The schema version (migration step) that writers need. They pass it to the SQL function
-/// `require_version`.
+/// The version that writers need. They pass it to the SQL function `require_version`.
 pub(super) const WRITERS_VERSION: i32 = 6;
-
-/// A statement from the first migration step. It fills two columns by calling functions that
-/// managed services forbid. From step 8 on, the guard works without those columns, but step 1 has
-/// to succeed first. So step 1 is sent with this statement wrapped in an error handler.
-const FIRST_CONFIG: &str = "INSERT INTO epoch_guard.config DEFAULT VALUES;";
-const FIRST_CONFIG_ANYWHERE: &str = "DO $$
-BEGIN
-    INSERT INTO epoch_guard.config DEFAULT VALUES;
-EXCEPTION WHEN OTHERS THEN
-    -- A managed service refuses pg_control_system() or pg_current_wal_lsn().
-    INSERT INTO epoch_guard.config (database_id, timeline) VALUES (0, '');
-END $$;";
-
-macro_rules! steps {
-    ($($version:literal $name:literal,)*) => {
-        &[$(Step {
-            version: $version,
-            name: $name,
-            file: include_str!(concat!("../../sql/postgres/", $name)),
-        },)*]
-    };
-}
-
-/// Every step, in order. A released step never changes: a change is a new step.
-pub const STEPS: &[Step] = steps![
-    1 "001_tables.sql",
-    2 "002_ed25519.sql",
-    3 "003_trust.sql",
-    4 "004_admit.sql",
-    5 "005_protect.sql",
-    6 "006_operate.sql",
-    7 "007_privileges.sql",
-    8 "008_challenge.sql",
-    9 "009_patience.sql",
-    10 "010_admit.sql",
-    11 "011_protect.sql",
-    12 "012_operate.sql",
-    13 "013_ledger.sql",
-    14 "014_speed.sql",
-    15 "015_arrivals.sql",
-    16 "016_replays.sql",
-    17 "017_retention.sql",
-    18 "018_first_use.sql",
-    19 "019_failures.sql",
-    20 "020_maintenance.sql",
-    21 "021_pins.sql",
-    22 "022_names.sql",
-];
-
-/// One migration file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Step {
-    /// The step's number, from 1.
-    pub version: i32,
-    /// The file's name.
-    pub name: &'static str,
-    file: &'static str,
-}
-
-impl Step {
-    /// The step as one transaction, from `BEGIN` to `COMMIT`.
-    #[must_use]
-    pub fn sql(&self, schema: &Schema) -> String {
-        schema.apply(&self.file.replace(FIRST_CONFIG, FIRST_CONFIG_ANYWHERE))
-    }
-
-    /// Returns the step's SQL without `BEGIN` and `COMMIT`, for a caller that has begun a
-    /// transaction.
-    #[must_use]
-    pub fn statements(&self, schema: &Schema) -> String {
-        let sql = self.sql(schema);
-        sql.replacen("\nBEGIN;\n", "\n", 1)
-            .replacen("\nCOMMIT;\n", "\n", 1)
-    }
-}
 
 /// The name of the guard's schema: lower-case letters, digits and `_`. Displayed as SQL needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -154,31 +75,6 @@ impl fmt::Display for Schema {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_file_is_a_step_and_one_transaction_that_records_its_version() {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/sql/postgres");
-        assert_eq!(std::fs::read_dir(folder).unwrap().count(), STEPS.len());
-        assert_eq!(STEPS.last().unwrap().version, VERSION);
-        for (version, step) in (1..).zip(STEPS) {
-            assert_eq!(step.version, version);
-            let statements = step.statements(&Schema::default());
-            let removed = step.sql(&Schema::default()).len() - statements.len();
-            assert_eq!(removed, "BEGIN;\nCOMMIT;\n".len(), "{}", step.name);
-            assert!(statements.contains(&format!("migration VALUES ({version}, ")));
-            assert!(statements.ends_with("CALL epoch_guard.set_privileges();\n"));
-        }
-    }
-
-    #[test]
-    fn the_released_steps_never_change() {
-        let released: String = STEPS[..21].iter().map(|step| step.file).collect();
-        let digest = epoch_core::PayloadDigest::of(released.as_bytes()).0;
-        assert_eq!(
-            digest.map(|byte| format!("{byte:02x}")).concat(),
-            "eeca2dbb7dbb01919d908ac95f0f8a3459923e84497156f2c7ddebd44faef9c1"
-        );
-    }
 
     #[test]
     fn a_schema_name_cannot_carry_sql() {

@@ -2,17 +2,28 @@
 
 import assert from 'node:assert/strict';
 import { AsyncResource } from 'node:async_hooks';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { test } from 'node:test';
+import { gunzipSync } from 'node:zlib';
 import { drizzle } from 'drizzle-orm/node-postgres';
 import { connect, kyselyDialect } from 'epochd';
 import { Kysely, PostgresDialect } from 'kysely';
 import pg from 'pg';
 import postgres from 'postgres';
-import { run, until } from '../support/cluster.js';
+import { run, setting, until } from '../support/cluster.js';
 import { Server, sql } from './server.js';
 import { admin, client, env, nodes, opened, pin, replacedGrant, server, subject, waitsForLock } from './stage.js';
 
 const ignore = () => undefined;
+
+/** Returns the script that installs the guard of an older version. */
+function olderGuard(version: number, schema: string): string {
+  const sample = join(setting('EPOCHD_TEST_PACKAGE'), '../../tests/samples/guard-steps.sql.gz');
+  const steps = gunzipSync(readFileSync(sample)).toString();
+  const chosen = steps.split(/(?<=\nCOMMIT;\n)/).slice(0, version);
+  return chosen.join('').replaceAll('epoch_guard', schema);
+}
 
 test("the manual's examples run", async () => {
   const { stdout } = await run(process.execPath, ['test/postgres/manual.js'], { env });
@@ -132,7 +143,7 @@ test('a guard of step 6 in another schema says what it lacks, and is given its b
   await using other = connect({ endpoints: nodes.endpoints, guardSchema: 'order', barriers: [] });
   await using g = await other.grant(subject().scope);
   await assert.rejects(g.advance(db.root), { name: 'NotReady', message: /not installed in schema order/ });
-  await admin(await nodes.epochctl('guard', 'sql', '--to=6', '--schema=order'));
+  await admin(olderGuard(6, '"order"'));
   await assert.rejects(g.advance(db.root), { name: 'NotReady', message: /--writer/ });
   await admin(`SELECT "order".allow('app'), "order".pin($1)`, pin);
   // The import of trust bundles is committed before the caller's work, so that it blocks no other writer.
@@ -145,11 +156,11 @@ test("a grant's first call is one statement, and two in a guard of step 14", asy
   await db.connect();
   t.after(() => db.end());
   const query = t.mock.method(db, 'query');
-  for (const [schema, step, expected] of [
-    ['present', [], ['admit_at_once']],
-    ['released', ['--to=14'], ['set_config', 'admit']],
+  for (const [schema, script, expected] of [
+    ['present', await nodes.epochctl('guard', 'sql', '--schema=present'), ['admit_at_once']],
+    ['released', olderGuard(14, 'released'), ['set_config', 'admit']],
   ] as const) {
-    await admin(await nodes.epochctl('guard', 'sql', ...step, `--schema=${schema}`));
+    await admin(script);
     // Set `skew` to 0, because the guard challenges certificates from within `skew` of the server's start.
     await admin(`SELECT ${schema}.allow('app'), ${schema}.pin($1), ${schema}.configure('skew', '0')`, pin);
     await using other = connect({ endpoints: nodes.endpoints, guardSchema: schema, barriers: [] });

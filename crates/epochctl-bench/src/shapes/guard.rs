@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_guard::postgres::{self, PostgresGuard, STEPS, Schema};
+use epoch_guard::postgres::{self, PostgresGuard, Schema, install_sql};
 use epoch_guard::sqlite::{self, SqliteGuard, SqliteSettings};
 use epoch_launcher::postgres::{LocalPostgres, PostgresOptions, is_installed};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
@@ -181,8 +181,7 @@ async fn batch(connection: &mut PgConnection, issued: &Issued) -> Result<[(Figur
 /// Installs the guard and the tables, and returns the connection.
 async fn install(server: &LocalPostgres, issued: &Issued) -> Result<PgConnection> {
     let mut connection = PgConnection::connect_with(&server.socket_options(USER)).await?;
-    let steps = STEPS.iter().map(|step| step.sql(&Schema::default()));
-    for script in steps.chain([TABLES.to_owned()]) {
+    for script in [install_sql(&Schema::default()), TABLES.to_owned()] {
         let script = sqlx::raw_sql(AssertSqlSafe(script));
         script.execute(&mut connection).await?;
     }

@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use epoch_core::{Reason, SignedBundle};
-use epoch_guard::postgres::{PostgresGuard, STEPS, Schema, Write, WriteError};
+use epoch_guard::postgres::{PostgresGuard, Schema, Write, WriteError, install_sql};
 use epoch_launcher::postgres::{LocalPostgres, PostgresOptions};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
@@ -29,8 +29,7 @@ impl PostgresResource {
             guard: PostgresGuard::default(),
         };
         let mut connection = resource.connect().await?;
-        let steps = STEPS.iter().map(|step| step.sql(&Schema::default()));
-        for script in steps.chain([TABLE.to_owned()]) {
+        for script in [install_sql(&Schema::default()), TABLE.to_owned()] {
             sqlx::raw_sql(AssertSqlSafe(script))
                 .execute(&mut connection)
                 .await?;

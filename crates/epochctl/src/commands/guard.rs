@@ -16,7 +16,7 @@ mod upgrade;
 use std::process::ExitCode;
 
 use epoch_core::{Pin, Pins, Scope};
-use epoch_guard::postgres::{STEPS, Schema, VERSION};
+use epoch_guard::postgres::{Schema, VERSION, install_sql};
 use serde_json::{Value, json};
 
 pub(crate) use self::database::DatabaseArgs;
@@ -28,7 +28,7 @@ use crate::{files, times, writer};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum GuardCommand {
-    /// Print the guard's SQL, for psql or for your own migration tool.
+    /// Print the script that installs or upgrades the guard, for psql or for your own migration tool.
     Sql(SqlArgs),
     /// Install or upgrade the guard, and import the cluster's trust bundles. Safe to run again.
     Install(Box<install::InstallArgs>),
@@ -80,39 +80,29 @@ pub(crate) struct SqlArgs {
     /// The guard's schema.
     #[arg(long, default_value_t, value_name = "NAME")]
     schema: Schema,
-    /// The first step to print. To upgrade, give the installed version plus one.
-    #[arg(long, default_value_t = 1, value_parser = version(), value_name = "VERSION")]
-    from: i32,
-    /// The last step to print.
-    #[arg(long, default_value_t = VERSION, value_parser = version(), value_name = "VERSION")]
-    to: i32,
+    #[arg(long, alias = "to", hide = true)]
+    from: Vec<String>,
     /// Leave out BEGIN and COMMIT, for a tool that runs each migration in its own transaction.
     #[arg(long)]
     no_transaction: bool,
 }
 
-fn version() -> clap::builder::RangedI64ValueParser<i32> {
-    clap::value_parser!(i32).range(1..=i64::from(VERSION))
-}
-
 impl SqlArgs {
     fn run(self, cli: &Globals) -> CliResult {
-        let Self { from, to, .. } = self;
-        if from > to {
-            let message = format!("--from {from} is after --to {to}");
-            return Err(CliError::usage(message, "exchange them"));
+        if !self.from.is_empty() {
+            return Err(CliError::usage(
+                "the guard has no steps to choose: one script installs it, or upgrades any version",
+                "leave out --from and --to (upgrade step \"Install the guard with one script\" in \
+                 the changelog of 0.3.0)",
+            ));
         }
-        let mut steps = Vec::new();
-        let mut all = String::new();
-        for step in STEPS.iter().filter(|s| (from..=to).contains(&s.version)) {
-            let sql = match self.no_transaction {
-                true => step.statements(&self.schema),
-                false => step.sql(&self.schema),
-            };
-            all += &sql;
-            steps.push(json!({"version": step.version, "name": step.name, "sql": sql}));
+        let mut sql = install_sql(&self.schema);
+        if !self.no_transaction {
+            // At this level, the script sees the work of an installer that it has waited for.
+            sql = format!("BEGIN ISOLATION LEVEL READ COMMITTED;\n{sql}COMMIT;\n");
         }
-        cli.printer.raw(&json!({ "steps": steps }), all.as_bytes())
+        let json = json!({ "version": VERSION, "sql": sql });
+        cli.printer.raw(&json, sql.as_bytes())
     }
 }
 

@@ -9,8 +9,8 @@ use epoch_core::{
     Scope, SigningKey,
 };
 use epoch_guard::postgres::{
-    Admitted, GuardError, Isolation, PostgresGuard, STEPS, Schema, SqlRefusal, Transaction as _,
-    Write, WriteError,
+    Admitted, GuardError, Isolation, PostgresGuard, Schema, SqlRefusal, Transaction as _, Write,
+    WriteError, install_sql,
 };
 use epoch_lab::SampleGrant;
 use sqlx::PgConnection;
@@ -230,7 +230,7 @@ fn refusals_conflicts_and_mistakes_are_told_apart_with_either_driver() -> Result
     let mut sql = String::new();
     for schema in ["user", "newer"] {
         let schema: Schema = schema.parse()?;
-        sql.extend(STEPS.iter().map(|step| step.sql(&schema)));
+        sql += &install_sql(&schema);
     }
     sql += "SELECT newer.allow('app');
         INSERT INTO newer.migration SELECT max(version) + 1, true FROM newer.migration";

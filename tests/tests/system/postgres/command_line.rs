@@ -1,10 +1,10 @@
 //! `epochctl guard`, against a real cluster.
 
 use anyhow::{Result, ensure};
-use epoch_guard::postgres::VERSION;
+use epoch_guard::postgres::{Schema, VERSION};
 use epoch_tests::cluster::text;
 use epoch_tests::ports::Ports;
-use epoch_tests::postgres::Postgres;
+use epoch_tests::postgres::{Postgres, guard_sql};
 use epoch_tests::shell::Shell;
 
 /// Starts one node, and a server whose database `db` has the guard and protects `report` with
@@ -122,14 +122,14 @@ async fn of_several_hosts_the_primary_is_used() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
-async fn printed_steps_are_upgraded_in_any_schema_and_mistakes_are_named() -> Result<()> {
+async fn the_printed_script_runs_in_any_schema_and_mistakes_are_named() -> Result<()> {
     let (mut shell, postgres) = tokio::try_join!(Shell::with_nodes(1), Postgres::start())?;
     let (url, pin) = (postgres.url("test", "postgres"), shell.cluster.pin()?);
     let guard = async |command: &str, code, parts: &[&str]| {
         let line = format!("guard {command} --database {url} --schema user");
         shell.run(line).await?.exits(code, parts)
     };
-    let steps = async |flags: &str, code, part| {
+    let script = async |flags: &str, code, part| {
         let sql = shell
             .table(format!("guard sql --schema user {flags}"))
             .await?;
@@ -143,10 +143,21 @@ async fn printed_steps_are_upgraded_in_any_schema_and_mistakes_are_named() -> Re
         &["role \"x\""],
     )
     .await?;
-    steps("--to 2", 0, "").await?;
-    steps("", 3, "installed already").await?;
-    steps("--from 4", 3, "migration").await?;
-    guard("status", 6, &["version 2", "guard install"]).await?;
+    let step = r#"(upgrade step "Install the guard with one script" in the changelog of 0.3.0)"#;
+    for flags in ["--from 22", "--to 6", "--no-transaction --from 7 --to 21"] {
+        let refused = shell.run(format!("guard sql {flags}")).await?;
+        refused.exits(2, &[step])?;
+        ensure!(refused.stdout.is_empty());
+    }
+    let older = "user".parse::<Schema>()?.apply(&guard_sql(14)?);
+    postgres.sql("postgres", &older).await?;
+    guard("status", 6, &["version 14", "guard install"]).await?;
+    script("--no-transaction", 0, "").await?;
+    guard(&format!("install --pin {pin}"), 0, &[]).await?;
+    let drop = r#"DROP SCHEMA "user" CASCADE"#;
+    postgres.sql("postgres", drop).await?;
+    script("", 0, "").await?;
+    script("", 0, "").await?;
     guard(&format!("install --pin {pin}"), 0, &[]).await?;
 
     guard("install --set signatures=10", 2, &["from 1 to 9"]).await?;
@@ -160,12 +171,13 @@ async fn printed_steps_are_upgraded_in_any_schema_and_mistakes_are_named() -> Re
     )
     .await?;
 
-    // Add the steps of a later version: a step that old clients can ignore, and then a step that
-    // they cannot.
+    // Add later versions: one that old clients can ignore, and then one that they cannot.
     for (step, code) in [("1, false", 0), ("2, true", 6)] {
         let later = format!(r#"INSERT INTO "user".migration VALUES ({VERSION} + {step})"#);
         postgres.sql("postgres", &later).await?;
         guard("status", code, &[]).await?;
+        guard("install", code, &[]).await?;
+        script("", 3, "newer epochctl").await?;
     }
 
     let unused = Ports::claim()?;

@@ -8,10 +8,9 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_guard::postgres::VERSION;
-use epoch_launcher::stdout_of;
 use epoch_tests::command_line::run_offline;
 use epoch_tests::eventually;
-use epoch_tests::postgres::Postgres;
+use epoch_tests::postgres::{Postgres, guard_sample};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
@@ -25,9 +24,7 @@ const FENCES: &str =
 
 /// Returns the dump of this step, as a script for `psql`.
 pub(crate) fn dump(step: i32) -> Result<String> {
-    let file = format!("{}/samples/guard-{step}.sql.gz", env!("CARGO_MANIFEST_DIR"));
-    let mut gzip = std::process::Command::new("gzip");
-    Ok(String::from_utf8(stdout_of(gzip.args(["-dc", &file]))?)?)
+    guard_sample(&step.to_string())
 }
 
 /// Restores a dump. The dump's cluster is gone, so the returned chain has the tests' keys, in the

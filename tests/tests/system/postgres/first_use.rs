@@ -1,9 +1,9 @@
 //! Tests of a certificate's first use. They cover the guard's functions that neither wait nor
-//! refuse, and the migration step that adds those functions.
+//! refuse, and the upgrade that adds those functions.
 
 use anyhow::{Result, ensure};
-use epoch_guard::postgres::{STEPS, Schema};
-use epoch_tests::postgres::Postgres;
+use epoch_guard::postgres::{Schema, install_sql};
+use epoch_tests::postgres::{Postgres, guard_sql};
 use epoch_tests::wait;
 use serde_json::json;
 use tokio_postgres::Client;
@@ -115,11 +115,9 @@ async fn a_successor_ends_a_stalled_transaction_that_was_admitted_at_once() -> R
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn an_upgrade_passes_a_verification_in_flight_and_an_older_snapshot() -> Result<()> {
     let postgres = Postgres::start().await?;
-    let steps = STEPS.iter().map(|step| step.statements(&Schema::default()));
-    let steps: Vec<_> = steps.into_iter().collect();
     let url = postgres.url("test", "postgres");
     let (owner, writer, earlier) = tokio::try_join!(connect(&url), connect(&url), connect(&url))?;
-    owner.batch_execute(&steps[..17].concat()).await?;
+    owner.batch_execute(&guard_sql(17)?).await?;
     let chain = json!({ "bundles": [first_bundle(now_s())] });
     let trust = format!(
         "SELECT epoch_guard.pin('{}'), epoch_guard.import_bundles('{chain}')",
@@ -140,7 +138,9 @@ async fn an_upgrade_passes_a_verification_in_flight_and_an_older_snapshot() -> R
             Ok(owner.query_one(sql, &[]).await?)
         });
         waiting.await?;
-        owner.batch_execute(&steps[17..].concat()).await?;
+        owner
+            .batch_execute(&install_sql(&Schema::default()))
+            .await?;
         anyhow::Ok(owner.batch_execute("COMMIT").await?)
     };
     let in_flight = certificate("a", 1);

@@ -1,7 +1,7 @@
 //! This file tests protected tables, privileges, and the bounds of the guard's own tables.
 
 use anyhow::{Result, ensure};
-use epoch_guard::postgres::{STEPS, Schema};
+use epoch_guard::postgres::{Schema, install_sql};
 use epoch_tests::postgres::Postgres;
 
 use super::{certificate, first_bundle, guarded, now_s};
@@ -118,7 +118,7 @@ async fn a_row_changes_only_in_a_transaction_that_admitted_its_scope() -> Result
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn a_writer_cannot_touch_the_guard_whatever_the_default_privileges_grant() -> Result<()> {
     let postgres = Postgres::start().await?;
-    let steps: String = STEPS.iter().map(|s| s.sql(&Schema::default())).collect();
+    let guard = install_sql(&Schema::default());
     // The owner has an empty schema, and no right to create one.
     let install = format!(
         "CREATE ROLE owner; CREATE ROLE app LOGIN; CREATE ROLE other LOGIN; CREATE DATABASE db;
@@ -126,7 +126,7 @@ async fn a_writer_cannot_touch_the_guard_whatever_the_default_privileges_grant()
         CREATE SCHEMA epoch_guard AUTHORIZATION owner; SET ROLE owner;
         ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO app;
         ALTER DEFAULT PRIVILEGES GRANT ALL ON FUNCTIONS TO app;
-        {steps}
+        {guard}
         SELECT epoch_guard.pin('{}'), epoch_guard.allow('app');
         SELECT epoch_guard.import_bundles('{{\"bundles\": [\"{}\"]}}');",
         super::pin(),
@@ -137,6 +137,8 @@ async fn a_writer_cannot_touch_the_guard_whatever_the_default_privileges_grant()
     let attempts = [
         "UPDATE epoch_guard.fence SET epoch = 9",
         "TRUNCATE epoch_guard.fence",
+        "TABLE epoch_guard.intent",
+        "SELECT epoch_guard.probe_ledger()",
         "DELETE FROM epoch_guard.intent",
         "DELETE FROM epoch_guard.refusal",
         "UPDATE epoch_guard.comb_entry SET addend = (0, 0, 0)",

@@ -1,31 +1,31 @@
-//! The guard's readable source defines the same objects as its migration steps, and
-//! `scripts/guard-step` generates the next step from that source.
+//! The guard's source installs it, and an upgrade of a released guard gives the same guard.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
 
-use anyhow::{Result, ensure};
-use epoch_guard::postgres::VERSION;
-use epoch_tests::command_line::{ProcessOutput, run, run_long};
-use epoch_tests::postgres::{Postgres, program};
-use tempfile::TempDir;
-use tokio::process::Command;
+use anyhow::Result;
+use epoch_guard::postgres::{Schema, VERSION, install_sql};
+use epoch_tests::postgres::{Postgres, guard_sql};
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-const SOURCE: &str = "crates/epoch-guard/sql/postgres-source";
-const STEPS: &str = "crates/epoch-guard/sql/postgres";
-const LIST_OF_STEPS: &str = "crates/epoch-guard/src/postgres/schema.rs";
+use super::dumps::dump;
+use super::pin;
 
-/// Each line is a change to plant in the source, then `--`, and then the text with which the
-/// report's line about that change must end.
+const README: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../crates/epoch-guard/sql/postgres-source/README.md"
+);
+/// The guard's version in each release.
+const RELEASED: [i32; 4] = [6, 14, 18, 21];
+
+/// Each line is a change to plant in a guard, then `--`, and then the text with which the report's
+/// line about that change must end.
 const PLANTED: &str = "
 CREATE OR REPLACE FUNCTION curve_d() RETURNS numeric LANGUAGE sql IMMUTABLE AS 'SELECT 1'; -- curve_d(): differs in definition
 ALTER FUNCTION status SECURITY DEFINER; -- status(): differs in definition
 ALTER FUNCTION probe_ledger RESET search_path; -- probe_ledger(): differs in definition
 ALTER FUNCTION field_prime VOLATILE; -- field_prime(): differs in definition
-DROP FUNCTION stop_forgetting; -- stop_forgetting(pg_catalog.text): only in the steps
-CREATE FUNCTION live() RETURNS int LANGUAGE sql AS 'SELECT 1'; COMMENT ON FUNCTION live IS 'Retired: no'; -- live(): only in the source
+DROP FUNCTION stop_forgetting; -- stop_forgetting(pg_catalog.text): missing
+CREATE FUNCTION live() RETURNS int LANGUAGE sql AS 'SELECT 1'; COMMENT ON FUNCTION live IS 'Retired: no'; -- live(): extra
 ALTER TABLE fence ALTER origin DROP NOT NULL; -- fence: differs in columns
 ALTER TABLE config ALTER signatures SET DEFAULT 2; -- config: differs in columns
 ALTER TABLE witness SET LOGGED; -- witness: differs in definition
@@ -37,7 +37,7 @@ ALTER TYPE part ADD ATTRIBUTE more text; -- part: differs in definition
 CREATE OR REPLACE VIEW refusals AS TABLE refusal; -- refusals: differs in definition
 ALTER SEQUENCE generation CACHE 2; -- generation: differs in definition
 ALTER TABLE refusal ALTER number SET INCREMENT 2; -- refusal_number_seq: differs in definition
-CREATE STATISTICS planted ON scope, epoch FROM fence; -- planted: only in the source
+CREATE STATISTICS planted ON scope, epoch FROM fence; -- planted: extra
 UPDATE patience SET patience = '4 s'; -- patience: differs in rows
 SELECT setval('copy_cutoff', 1); -- copy_cutoff: differs in rows
 GRANT EXECUTE ON FUNCTION expect_cutoff TO PUBLIC; -- expect_cutoff(): differs in privileges
@@ -47,120 +47,154 @@ GRANT CREATE ON SCHEMA epoch_guard TO PUBLIC; -- schema epoch_guard: differs in 
 RESET ROLE; ALTER FUNCTION enter_ledger OWNER TO test; -- enter_ledger(): differs in owner, privileges
 ";
 
-/// A server, and a copy of the files that the script reads and writes.
-struct Checkout {
-    postgres: Postgres,
-    folder: TempDir,
+/// For each of a guard's objects, its aspects and their values.
+type Description = BTreeMap<String, BTreeMap<String, String>>;
+
+async fn server() -> Result<Postgres> {
+    let postgres = Postgres::start().await?;
+    let roles = "CREATE ROLE owner; CREATE ROLE app; CREATE ROLE gateway; CREATE ROLE person";
+    postgres.sql("postgres", roles).await?;
+    Ok(postgres)
 }
 
-impl Checkout {
-    async fn new() -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let mut copy = Command::new("cp");
-        copy.current_dir(ROOT);
-        copy.args(["-r", "--parents", "scripts", SOURCE, STEPS, LIST_OF_STEPS]);
-        run(copy.arg(folder.path())).await?.exits(0, &[])?;
-        let postgres = Postgres::start().await?;
-        Ok(Self { postgres, folder })
-    }
+/// Creates a database, and runs `script` in it as the role `owner`.
+async fn create(postgres: &Postgres, name: &str, script: &str) -> Result<()> {
+    let script =
+        format!("CREATE DATABASE {name} OWNER owner;\n\\connect {name}\nSET ROLE owner;\n{script}");
+    postgres.sql("postgres", &script).await.map(drop)
+}
 
-    fn read(&self, file: &str) -> Result<String> {
-        Ok(fs::read_to_string(self.folder.path().join(file))?)
-    }
+async fn describe(postgres: &Postgres, database: &str) -> Result<Description> {
+    let script = concat!(
+        include_str!("describe.sql"),
+        "SELECT jsonb_object_agg(object, aspects) FROM (
+            SELECT kind || ' ' || name AS object, jsonb_object_agg(aspect, coalesce(value, '')) AS aspects
+            FROM description WHERE name ~ 'epoch_guard' GROUP BY object) objects"
+    );
+    let description = postgres.sql(database, script).await?;
+    Ok(serde_json::from_str(&description)?)
+}
 
-    fn insert_after(&self, file: &str, place: &str, addition: &str) -> Result<()> {
-        let text = self.read(file)?;
-        ensure!(text.contains(place), "{file} lacks {place:?}");
-        let edited = text.replacen(place, &format!("{place}{addition}"), 1);
-        Ok(fs::write(self.folder.path().join(file), edited)?)
-    }
-
-    async fn guard_step(&self, argument: &str) -> Result<ProcessOutput> {
-        let mut script = Command::new(self.folder.path().join("scripts/guard-step"));
-        script.env("EPOCHD_POSTGRES_BIN", program("psql").with_file_name(""));
-        run_long(script.args([argument, &self.postgres.url("test", "postgres")])).await
-    }
+/// Returns one line for each object in which `found` differs.
+fn report(expected: &Description, found: &Description) -> Vec<String> {
+    let objects: BTreeSet<_> = expected.keys().chain(found.keys()).collect();
+    let line = |object: &String| match (expected.get(object), found.get(object)) {
+        (None, _) => Some(format!("{object}: extra")),
+        (_, None) => Some(format!("{object}: missing")),
+        (Some(expected), Some(found)) => {
+            let aspects = expected.keys().chain(found.keys()).map(String::as_str);
+            let differ = aspects.filter(|aspect| expected.get(*aspect) != found.get(*aspect));
+            let differ = Vec::from_iter(differ.collect::<BTreeSet<_>>()).join(", ");
+            (!differ.is_empty()).then(|| format!("{object}: differs in {differ}"))
+        }
+    };
+    objects.into_iter().filter_map(line).collect()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
-async fn the_source_and_the_steps_give_the_same_guard() -> Result<()> {
-    let checkout = Checkout::new().await?;
-    checkout.guard_step("--check").await?.exits(0, &[])
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn each_released_guard_is_upgraded_to_a_fresh_one_and_keeps_its_roles() -> Result<()> {
+    let (postgres, script) = (server().await?, install_sql(&Schema::default()));
+    let writer = format!(
+        "SELECT epoch_guard.pin('{}'), epoch_guard.allow('app');",
+        pin()
+    );
+    let others =
+        "SELECT epoch_guard.allow_gateway('gateway'), epoch_guard.allow_override('person');";
+    create(&postgres, "fresh", &format!("{script}{writer}{others}")).await?;
+    let fresh = describe(&postgres, "fresh").await?;
+    for version in RELEASED {
+        // Version 6 has neither gateways nor maintainers.
+        let (before, after) = if version == 6 {
+            ("", others)
+        } else {
+            (others, "")
+        };
+        let (name, older) = (format!("at_{version}"), guard_sql(version)?);
+        // A superuser runs the upgrade, and must not come to own anything.
+        let upgrade = format!("{older}{writer}{before} RESET ROLE; {script}{after}");
+        create(&postgres, &name, &upgrade).await?;
+        let differences = report(&fresh, &describe(&postgres, &name).await?);
+        assert_eq!(differences, [""; 0], "version {version}");
+    }
+
+    // The upgrade drops what an earlier one retired, and keeps what the last release still calls.
+    let left = "SELECT to_regclass('epoch_guard.multiples'), to_regproc('epoch_guard.comb'),
+        to_regclass('epoch_guard.guess'), to_regproc('epoch_guard.occurrence')";
+    let left = postgres.sql("at_21", left).await?;
+    assert_eq!(left, "||epoch_guard.guess|epoch_guard.occurrence\n");
+    Ok(())
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn each_released_dump_is_upgraded_to_the_definitions_of_a_fresh_guard() -> Result<()> {
+    let (postgres, script) = (server().await?, install_sql(&Schema::default()));
+    // The dumps come from PostgreSQL 13, which stores a view's `extract` as `date_part`.
+    let script = script.replace("extract(epoch FROM ", "date_part('epoch', ");
+    create(&postgres, "fresh", &script).await?;
+    let fresh = describe(&postgres, "fresh").await?;
+    for version in RELEASED {
+        let name = format!("at_{version}");
+        create(&postgres, &name, &dump(version)?).await?;
+        postgres.sql(&name, &script).await?;
+        let mut differences = report(&fresh, &describe(&postgres, &name).await?);
+        differences.retain(|line| !line.ends_with("differs in rows") || line.contains("migration"));
+        assert_eq!(differences, [""; 0], "version {version}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn the_comparison_names_every_planted_difference() -> Result<()> {
-    let checkout = Checkout::new().await?;
-    let planted = format!("SET search_path = epoch_guard;{PLANTED}");
-    checkout.insert_after(&format!("{SOURCE}/main.sql"), "\nCOMMIT;\n", &planted)?;
-    let checked = checkout.guard_step("--check").await?;
-    for (_, report) in PLANTED.lines().filter_map(|line| line.split_once(" -- ")) {
-        checked.exits(1, &[&format!("{report}\n")])?;
+    let postgres = server().await?;
+    create(&postgres, "db", &install_sql(&Schema::default())).await?;
+    let fresh = describe(&postgres, "db").await?;
+    let plant = format!("SET ROLE owner; SET search_path = epoch_guard;{PLANTED}");
+    postgres.sql("db", &plant).await?;
+    let lines = report(&fresh, &describe(&postgres, "db").await?);
+    for (_, end) in PLANTED.lines().filter_map(|line| line.split_once(" -- ")) {
+        assert!(
+            lines.iter().any(|line| line.ends_with(end)),
+            "{end}: {lines:#?}"
+        );
     }
     Ok(())
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
-async fn a_new_step_gets_functions_and_grants_and_keeps_what_is_written_by_hand() -> Result<()> {
-    let checkout = Checkout::new().await?;
-    let privileges = format!("{SOURCE}/privileges.sql");
-    let table = "CREATE TABLE epoch_guard.trial (id integer);\n";
-    let additions = format!(
-        "{table}
-        CREATE FUNCTION epoch_guard.for_writers() RETURNS bigint LANGUAGE sql
-            AS 'SELECT count(*) FROM epoch_guard.trial';
-        CREATE FUNCTION epoch_guard.for_gateways() RETURNS bigint LANGUAGE sql
-            AS 'SELECT epoch_guard.for_writers()';\n"
-    );
-    checkout.insert_after(&privileges, "END $$;\n", &additions)?;
-    checkout.insert_after(&privileges, "IN ('admit', ", "'for_writers', ")?;
-    checkout.insert_after(&privileges, "IN ('calls', ", "'for_gateways', ")?;
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn the_script_leaves_a_current_guard_and_its_callers_settings_alone() -> Result<()> {
+    let (postgres, script) = (server().await?, install_sql(&Schema::default()));
+    create(&postgres, "db", &guard_sql(21)?).await?;
+    let state = "SELECT current_user, current_setting('check_function_bodies'),
+        pg_current_xact_id_if_assigned() IS NOT NULL;";
+    for has_written in ["t", "f"] {
+        let run = format!("BEGIN; {script}{state} COMMIT");
+        let state = postgres.sql("db", &run).await?;
+        assert_eq!(state, format!("test|on|{has_written}\n"));
+    }
 
-    let first = checkout.guard_step("trial").await?;
-    first.exits(
-        1,
-        &["by hand", "table epoch_guard.trial: only in the source"],
-    )?;
-    assert!(!first.stderr.contains("function"), "{first:?}");
-
-    let version = VERSION + 1;
-    let name = format!("{version:03}_trial.sql");
-    let step = format!("{STEPS}/{name}");
-    checkout.insert_after(&step, &format!("VALUES ({version}, false);\n"), table)?;
-    checkout.guard_step("trial").await?.exits(0, &[])?;
-    // The step replaces four functions: the two new ones, intended_for and refill.
-    assert_eq!(
-        checkout.read(&step)?.matches("CREATE OR REPLACE").count(),
-        4
-    );
-    let list = checkout.read(LIST_OF_STEPS)?;
-    assert!(list.contains(&format!("VERSION: i32 = {version};")));
-    assert_eq!(list.matches(&name).count(), 1);
-
-    let needless = checkout.guard_step("another").await?;
-    needless.exits(1, &["no step to make"])?;
-    let roles = "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'guard_step%'";
-    assert_eq!(checkout.postgres.sql("postgres", roles).await?, "0\n");
-    Ok(())
+    // The script cannot have PostgreSQL check the bodies, so define each routine once more.
+    let check = "SELECT pg_get_functiondef(oid) FROM pg_proc
+        WHERE pronamespace = 'epoch_guard'::regnamespace AND obj_description(oid, 'pg_proc') IS NULL \\gexec";
+    postgres.sql("db", check).await.map(drop)
 }
 
-#[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
-fn every_file_of_the_source_is_installed_and_redefines_nothing() -> Result<()> {
-    let folder = Path::new(ROOT).join(SOURCE);
-    let main = fs::read_to_string(folder.join("main.sql"))?;
-    for file in fs::read_dir(&folder)? {
-        let name = file?.file_name().to_string_lossy().into_owned();
-        let is_included = main.contains(&format!("\n\\ir {name}\n"));
-        assert!(
-            is_included || name == "main.sql" || name == "README.md",
-            "{name}"
-        );
-        let text = fs::read_to_string(folder.join(&name))?;
-        assert!(!text.contains("CREATE OR REPLACE"), "{name}");
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn the_script_refuses_what_it_cannot_upgrade() -> Result<()> {
+    let (postgres, script) = (server().await?, install_sql(&Schema::default()));
+    let newer = format!("{script} INSERT INTO epoch_guard.migration VALUES ({VERSION} + 1, false)");
+    let occupied = "CREATE SCHEMA epoch_guard; CREATE TABLE epoch_guard.mine ()";
+    for (name, setup, advice) in [
+        ("incomplete", &*guard_sql(5)?, "of version 0.2.0"),
+        ("newer", &newer, "a newer epochctl"),
+        ("occupied", occupied, "an empty one"),
+    ] {
+        create(&postgres, name, setup).await?;
+        postgres.psql(name, &script).await?.exits(3, &[advice])?;
     }
     Ok(())
 }
@@ -168,7 +202,7 @@ fn every_file_of_the_source_is_installed_and_redefines_nothing() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn the_readme_lists_each_security_definer_function_with_its_callers() -> Result<()> {
-    let readme = fs::read_to_string(format!("{ROOT}/{SOURCE}/README.md"))?;
+    let readme = fs::read_to_string(README)?;
     let mut listed = BTreeSet::new();
     for row in readme.lines() {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
@@ -184,8 +218,9 @@ async fn the_readme_lists_each_security_definer_function_with_its_callers() -> R
         }
     }
 
+    let guard = install_sql(&Schema::default());
     let script = format!(
-        "\\i '{ROOT}/{SOURCE}/main.sql'
+        "{guard}
         CREATE ROLE writer; CREATE ROLE gateway;
         DO 'BEGIN PERFORM epoch_guard.allow(''writer''), epoch_guard.allow_gateway(''gateway''); END';
         SELECT proname, CASE

@@ -182,6 +182,18 @@ async fn calls_that_wait_for_a_fence_during_an_upgrade_get_the_right_answer() ->
     expect_intact(&db).await
 }
 
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn an_upgrade_does_not_wait_for_a_backup() -> Result<()> {
+    let db = released_guard().await?;
+    let tables = "SELECT string_agg('epoch_guard.' || tablename, ', ') FROM pg_tables
+        WHERE schemaname = 'epoch_guard'";
+    let lock = format!("LOCK {} IN ACCESS SHARE MODE", db.value(tables).await?);
+    let _backup = db.open("test", &lock).await?;
+    upgrade(&db).await?;
+    expect_intact(&db).await
+}
+
 /// Each of these programs runs three jobs, upgrades the guard, and runs three more on the same
 /// connection. Every job's second transaction is a replay.
 const PYTHON_JOBS: &str = "

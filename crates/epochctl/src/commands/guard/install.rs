@@ -1,10 +1,10 @@
-//! `guard install`: applies the missing migration steps, and stores the pin, bundles, writers and
+//! `guard install`: installs or upgrades the guard, and stores the pin, bundles, writers and
 //! settings, all in one transaction.
 
 use std::process::ExitCode;
 
 use epoch_core::Pins;
-use epoch_guard::postgres::STEPS;
+use epoch_guard::postgres::{VERSION, install_sql};
 
 use super::database::{DatabaseArgs, GuardConnection};
 use super::json::{cell, items};
@@ -91,26 +91,21 @@ async fn install(cli: &Globals, connection: &mut GuardConnection, args: &Install
     connection.begin().await?;
     let lock = "SELECT pg_advisory_xact_lock(hashtext('epoch_guard install'))";
     connection.call(lock, &[]).await?;
-    let installed = match connection.become_owner().await? {
+    let (installed, revoked) = match connection.become_owner().await? {
         true => {
             let version = "SELECT to_jsonb(max(version)) FROM epoch_guard.migration";
-            if connection.json(version, &[]).await?.is_null() {
-                connection.call("CALL epoch_guard.refill()", &[]).await?;
-            }
-            connection.json(version, &[]).await?.as_i64().unwrap_or(0)
+            let version = connection.json(version, &[]).await?.as_i64();
+            (version, excess_privileges(connection).await?)
         }
         false => {
             prepare(connection, args).await?;
-            0
+            (None, Vec::new())
         }
     };
-    let revoked = match installed {
-        0 => Vec::new(),
-        _ => excess_privileges(connection).await?,
-    };
-    for step in STEPS.iter().filter(|s| i64::from(s.version) > installed) {
-        let statements = step.statements(&args.database.schema);
-        connection.script(statements).await?;
+    // A newer guard keeps its definitions, and still takes the pin, bundles, roles and settings.
+    if installed < Some(VERSION.into()) {
+        let script = install_sql(&args.database.schema);
+        connection.script(script).await?;
     }
     connection.require_version().await?;
     let privileges = "CALL epoch_guard.set_privileges()";
@@ -156,8 +151,8 @@ async fn install(cli: &Globals, connection: &mut GuardConnection, args: &Install
 
 /// Returns the privileges that `set_privileges` is about to revoke, as one text for each role.
 async fn excess_privileges(connection: &mut GuardConnection) -> CliResult<Vec<String>> {
-    // Before the guard's migration step 7, the view also lists the harmless privileges SELECT and
-    // EXECUTE. That step does not revoke them, so leave them out.
+    // Before the guard's version 7, the view also lists the harmless privileges SELECT and EXECUTE.
+    // An upgrade does not revoke them, so leave them out.
     let sql = "SELECT jsonb_agg(line) FROM (
         SELECT string_agg(DISTINCT privilege, ', ') || ' from ' || grantee AS line
         FROM epoch_guard.excess_privileges WHERE privilege NOT IN ('SELECT', 'EXECUTE')

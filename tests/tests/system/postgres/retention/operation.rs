@@ -1,9 +1,9 @@
 //! This file tests rules and floors through the command line, upgrades and restores.
 
 use anyhow::{Result, ensure};
-use epoch_guard::postgres::{STEPS, Schema};
+use epoch_guard::postgres::{Schema, install_sql};
 use epoch_tests::command_line::run;
-use epoch_tests::postgres::{Postgres, program};
+use epoch_tests::postgres::{Postgres, guard_sql, program};
 use epoch_tests::wait;
 use serde_json::json;
 use tokio::process::Command;
@@ -78,13 +78,9 @@ async fn the_owner_sets_rules_and_a_real_grant_is_forgotten() -> Result<()> {
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
 async fn an_upgrade_passes_an_open_write_but_the_first_rule_waits_for_it() -> Result<()> {
     let postgres = Postgres::start().await?;
-    let steps: Vec<_> = STEPS
-        .iter()
-        .map(|step| step.sql(&Schema::default()))
-        .collect();
     let url = postgres.url("test", "postgres");
     let (owner, writer) = tokio::try_join!(connect(&url), connect(&url))?;
-    owner.batch_execute(&steps[..14].concat()).await?;
+    owner.batch_execute(&guard_sql(14)?).await?;
     let chain = json!({ "bundles": [first_bundle(now_s())] });
     let trust = format!(
         "SELECT epoch_guard.pin('{}'), epoch_guard.import_bundles('{chain}')",
@@ -94,7 +90,9 @@ async fn an_upgrade_passes_an_open_write_but_the_first_rule_waits_for_it() -> Re
     let (unused, write) = (admit_once("jobs/a", 2), admit_once("kept/a", 2));
     let open = format!("BEGIN; {unused} {write}");
     writer.batch_execute(&open).await?;
-    owner.batch_execute(&steps[14..].concat()).await?;
+    owner
+        .batch_execute(&install_sql(&Schema::default()))
+        .await?;
 
     let forget = "SELECT epoch_guard.forget('jobs/', '30d')";
     assert_eq!(answer(&owner, forget).await, "NOT_READY upgrade");

@@ -3,7 +3,7 @@
 SET search_path = pg_catalog;
 SET jit = off;
 
--- The objects that a step keeps only for calls in flight, and that the source therefore lacks. A function
+-- The objects that an upgrade keeps only for calls in flight, and that the source therefore lacks. A function
 -- counts only if it runs with its caller's rights, and no other role may call it.
 CREATE TEMP VIEW retired AS
     SELECT classoid, objoid FROM pg_description WHERE description LIKE 'Retired:%' AND NOT EXISTS (
@@ -44,14 +44,14 @@ DECLARE
 BEGIN
     EXECUTE format($query$
         SELECT jsonb_agg(fields ORDER BY fields)
-        FROM (SELECT to_jsonb(r) - '{applied_at,log_cnt,first_xmin,inherited}'::text[] AS fields FROM (TABLE %s) r) rows
+        FROM (SELECT to_jsonb(r) - '{applied_at,log_cnt,first_xmin,inherited,database_id,timeline}'::text[] AS fields
+            FROM (TABLE %s) r) rows
     $query$, relation) INTO content;
-    content := replace(content, epoch_guard.database_id()::text, 'database_id()');
     content := replace(content, epoch_guard.copy_id()::text, 'copy_id()');
     RETURN replace(content, epoch_guard.start_id()::text, 'start_id()');
 END $$;
 
--- A function's definition without the comments in its body, so that rewording a comment needs no step.
+-- A function's definition without the comments in its body, so that rewording a comment needs no version.
 -- The pattern matches quoted text too and keeps it, because two dashes in quotes begin no comment. It
 -- cannot follow a dollar quote, an escaped quote or a block comment, so such a body stays as it is.
 CREATE FUNCTION pg_temp.definition_of(routine oid, body text) RETURNS text LANGUAGE sql AS $sql$

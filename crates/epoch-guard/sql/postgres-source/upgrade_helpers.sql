@@ -38,7 +38,7 @@ BEGIN
         'try again when they have ended (see pg_stat_activity)');
 END $$;
 
--- Removes the row security that steps 1 to 6 put on the guard's tables, because pg_dump refuses such
+-- Removes the row security that version 6 put on the guard's tables, because pg_dump refuses such
 -- tables. The trigger require_owner replaces it. Returns whether all tables are done; under load, call
 -- it again in a new transaction. Writers lock the tables in any order, so to avoid a deadlock this
 -- never waits for a table while it holds another.
