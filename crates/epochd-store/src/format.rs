@@ -91,7 +91,7 @@ mod tests {
         let unreadable = Unreadable::behind(error).unwrap();
         assert_eq!(unreadable.format, UNREADABLE);
         let said = unreadable.to_string();
-        assert!(said.starts_with("this cluster is at format 7, "), "{said}");
+        assert!(said.starts_with("this cluster is at format 8, "), "{said}");
         assert!(said.ends_with(": use a newer one"), "{said}");
     }
 
