@@ -127,13 +127,13 @@ async fn a_key_that_an_sdk_makes_up_is_no_name(site: &Site, gateway: &Gateway) -
             let refusal = charge(key).header(block, &task).answer().await?;
             assert_names_upgrade_step(&refusal.refuses(REQUIRED));
         }
-        let named = charge(&format!("order-{RANDOM}")).header(block, &task);
+        let named = charge(&format!("{block}-{RANDOM}")).header(block, &task);
         named.answer().await?.is(200);
     }
-    assert_eq!(site.upstream.count("charge"), 1);
+    assert_eq!(site.upstream.count("charge"), 2);
     // Without a task, the key is good for the SDK's own retries.
     charge(RANDOM).answer().await?.is(200);
-    assert_eq!(site.upstream.count("charge"), 2);
+    assert_eq!(site.upstream.count("charge"), 3);
     Ok(())
 }
 
