@@ -111,8 +111,8 @@ for (const driver of IS_LONG ? [...DRIVERS, ...ORMS] : ['pg', 'postgres3', 'driz
       const { resume, insert, stored, refusals } = await run(t, db);
       const stuck = await resume({ step: 1 });
       const beside = await resume({ step: 2, besideFrom: 1 });
-      const retry = await resume({ step: 1 });
       assert.equal(beside.epoch, stuck.epoch);
+      const retry = await resume({ step: 1 });
       await write(beside, db, insert('beside'));
       assert.deepEqual([beside.epoch, beside.lost, await refusals()], [retry.epoch, false, []]);
       await assert.rejects(write(stuck, db, insert('stuck')), /EPOCH_SUPERSEDED|is over/);
