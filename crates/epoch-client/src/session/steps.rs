@@ -54,8 +54,8 @@ impl Grant {
     /// [detached](Self::detach), dropping it releases the scope.
     ///
     /// # Errors
-    /// [`ErrorKind::Usage`] if the session has a stall limit, a holder key or other grants. Also
-    /// fails if the grant is lost.
+    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the session has a stall limit, a holder key
+    /// or other grants. Also fails if the grant is lost.
     pub fn handle(&self) -> Result<GrantHandle, Error> {
         let scope = self.scope();
         self.check()?;
