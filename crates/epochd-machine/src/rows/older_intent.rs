@@ -3,8 +3,8 @@
 //! Invariant: a named intent is replayed until its lifetime or its record ends, however many writes
 //! follow. If there is no room to keep it, the write that would push it out is refused.
 //!
-//! A row can outlive its record. It then counts for nothing, because a later record of the scope
-//! accepts only revisions from its own first older intent on.
+//! An expired record's rows are removed in bounded batches, so some may outlive it. They then count
+//! for nothing: a later record of the scope accepts only revisions from its own first older intent on.
 
 use epoch_core::{Epoch, Principal, RequestId, Scope};
 
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// What the size limits charge for a row, besides its scope's name.
-const ROW_BYTES: usize = 104;
+pub(crate) const ROW_BYTES: usize = 104;
 
 /// The revisions of the first and the last intent that have left a record's row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,6 +131,14 @@ impl State {
         let first = record.older?.first;
         let row = self.rows.older_intents.get(&(scope.clone(), intent.id))?;
         Some(row.done).filter(|done| done.revision >= first && self.now_ms < done.end_ms())
+    }
+
+    /// Removes one of a scope's rows, and returns its size. Returns `None` if it has none.
+    pub(crate) fn forget_an_older_intent(&mut self, scope: &Scope) -> Option<usize> {
+        let intents = &mut self.rows.older_intents;
+        let (key, _) = intents.iter_from(|(of, _)| of >= scope).next()?;
+        let key = Some(key.clone()).filter(|(of, _)| of == scope)?;
+        intents.remove(&key).map(|row| row.bytes())
     }
 
     /// Removes up to `most` rows whose lifetime is over.

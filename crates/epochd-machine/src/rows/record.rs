@@ -276,6 +276,8 @@ impl RowKind for ScopeRecord {
 pub(crate) struct RecordIndex {
     /// Each owner's deleted records by revision, and so by time.
     pub(crate) deleted: OrdSet<(Option<Principal>, Epoch, Scope)>,
+    /// Each owner's deleted records that have had older intents.
+    deleted_with_older: OrdSet<(Option<Principal>, Scope)>,
     /// The records that will be removed, ordered by the time at which their removal is due.
     due: OrdSet<(u64, Scope)>,
     total: RecordUsage,
@@ -299,6 +301,10 @@ impl TableIndex<ScopeRecord> for RecordIndex {
             self.deleted
                 .insert((owner.clone(), record.revision, scope.clone()));
         }
+        if record.value.is_none() && record.older.is_some() {
+            self.deleted_with_older
+                .insert((owner.clone(), scope.clone()));
+        }
         if let Some(due_ms) = record.removal_due_ms() {
             self.due.insert((due_ms, scope.clone()));
         }
@@ -314,6 +320,8 @@ impl TableIndex<ScopeRecord> for RecordIndex {
         };
         self.deleted
             .remove(&(owner.clone(), record.revision, scope.clone()));
+        self.deleted_with_older
+            .remove(&(owner.clone(), scope.clone()));
         if let Some(due_ms) = record.removal_due_ms() {
             self.due.remove(&(due_ms, scope.clone()));
         }

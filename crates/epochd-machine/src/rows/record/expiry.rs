@@ -149,12 +149,14 @@ impl State {
         }
     }
 
-    /// Removes or postpones the next record that is due. Returns `None` if none is due.
+    /// Removes or postpones the next record that is due. Its older intents go first, one in each
+    /// call. Returns `None` if no record is due.
     fn remove_or_postpone_next(&mut self) -> Option<()> {
         let next = self.rows.records.index.due.first();
         let (_, scope) = next.filter(|(due_ms, _)| *due_ms <= self.now_ms)?.clone();
         let Some(mut kept) = self.record(&scope).cloned() else {
-            return self.rows.records.remove(&scope).map(drop);
+            let removed = self.forget_an_older_intent(&scope).map(drop);
+            return removed.or_else(|| self.rows.records.remove(&scope).map(drop));
         };
         let overdue_ms = self.now_ms.saturating_sub(kept.end_ms().unwrap_or(0));
         let pause_ms = overdue_ms.clamp(POSTPONED_MS_MIN, POSTPONED_MS_MAX);

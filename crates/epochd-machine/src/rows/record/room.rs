@@ -167,13 +167,21 @@ impl State {
     ) -> Result<(), CommandError> {
         let needed = self.record_usage(owner).live_bytes() + added - freed;
         let bytes_max = self.record_limit(owner);
-        if needed <= bytes_max {
+        if needed <= bytes_max || self.has_deleted_intents(owner) {
             Ok(())
         } else if owner.is_none() || needed > self.left_by_others(owner) {
             Err(CommandError::RecordLimit)
         } else {
             Err(CommandError::PrincipalRecordLimit { bytes_max })
         }
+    }
+
+    /// Whether a part of an owner's usage may be the older intents of deleted records. Their size is
+    /// not known. But until they are gone, [`Self::make_room`] frees more than each write adds.
+    fn has_deleted_intents(&self, owner: &Option<Principal>) -> bool {
+        let deleted = &self.rows.records.index.deleted_with_older;
+        let first = deleted.iter_from(|(of, _)| of >= owner).next();
+        first.is_some_and(|(of, _)| of == owner)
     }
 
     /// While an owner is above its limit, forgets its oldest deleted records, until roughly
@@ -190,7 +198,8 @@ impl State {
         }
     }
 
-    /// Removes an owner's oldest deleted record, if it is from before `time_ms`. Returns its size.
+    /// Removes an owner's oldest deleted record, if it is from before `time_ms`. Its older intents go
+    /// first, one in each call. Returns the size of what it has removed.
     pub(super) fn forget_oldest_deleted(
         &mut self,
         owner: &Option<Principal>,
@@ -200,6 +209,9 @@ impl State {
         let (of, revision, scope) = deleted.iter_from(|(of, ..)| of >= owner).next()?.clone();
         if of != *owner || !epoch_rule::forgettable(revision, time_ms) {
             return None;
+        }
+        if let Some(bytes) = self.forget_an_older_intent(&scope) {
+            return Some(bytes);
         }
         let record = self.rows.records.remove(&scope)?;
         self.forget_write(&scope, record.epoch, record.last_request_id());

@@ -9,6 +9,7 @@ use epoch_core::{Epoch, RequestId, Scope};
 
 use super::{CheckResult, Transition};
 use crate::commands::WriteRecord;
+use crate::rows::older_intent::ROW_BYTES;
 use crate::{
     Command, CommandError, DoneIntent, Format, GrantEventKind, INTENT_KEPT_MS, INTENTS_KEPT,
     Outcome, ScopeRecord, State, StateEvent, Value,
@@ -22,6 +23,8 @@ struct ModelRecord {
     intents: Vec<DoneIntent>,
     /// From format 6 on, the named intents before `intents`, while they are young.
     older: Vec<DoneIntent>,
+    /// The revision of the last intent that has been added to `older`.
+    last_older: Option<Epoch>,
     expires_ms: Option<u64>,
     kept_for: Option<Epoch>,
 }
@@ -38,9 +41,11 @@ impl ModelRecord {
 
     fn lasts_at(&self, time_ms: u64) -> bool {
         let is_repeatable = |done: &DoneIntent| !done.is_call_id && is_young(done, time_ms);
-        let mut intents = self.intents.iter().chain(&self.older);
+        let is_kept = |revision: Epoch| time_ms < (revision.get() >> 10) + INTENT_KEPT_MS;
+        let has_intents =
+            self.intents.iter().any(is_repeatable) || self.last_older.is_some_and(is_kept);
         self.expires_ms.is_none_or(|end_ms| time_ms < end_ms)
-            && (self.value.is_some() || intents.any(is_repeatable))
+            && (self.value.is_some() || has_intents)
     }
 }
 
@@ -69,6 +74,7 @@ impl RecordModel {
             older.sort_by_key(|done| done.revision);
             let record = ModelRecord {
                 older,
+                last_older: row.older.map(|older| older.last),
                 revision: row.revision,
                 value: row.value.clone(),
                 epoch: row.epoch,
@@ -138,6 +144,15 @@ impl RecordModel {
             });
         }
         let actual = Self::of(step.after);
+        // An owner at its limit forgets a deleted record's older intents one by one.
+        for (scope, record) in &mut self.records {
+            if let Some(left) = actual.records.get(scope)
+                && record.value.is_none()
+                && is_nearly_full(step.after, scope)
+            {
+                record.older.retain(|done| left.older.contains(done));
+            }
+        }
         let is_equal = self.records == actual.records && self.format == actual.format;
         ensure!(is_equal, "expected {self:?}");
         Ok(())
@@ -230,12 +245,14 @@ impl RecordModel {
             .and_then(|old| old.expires_ms);
         let newest = intents.split_off(intents.len().saturating_sub(INTENTS_KEPT));
         intents.retain(|done| !done.is_call_id && self.format >= Format::SIXTH);
+        let last_older = intents.last().map(|done| done.revision);
         older.extend(intents.into_iter().map(|done| DoneIntent {
             request_id: None,
             ..done
         }));
         let record = ModelRecord {
             older,
+            last_older: last_older.or(old.and_then(|old| old.last_older)),
             revision,
             value: write.value.clone(),
             epoch: write.epoch,
@@ -269,4 +286,12 @@ fn has_made_room(step: &Transition<'_>, scope: &Scope) -> bool {
         .is_some_and(|row| {
             after.record_usage(&row.owner).bytes + row.bytes(scope) > after.record_limit(&row.owner)
         })
+}
+
+/// Whether the owner of the scope's record has no room for a further older intent.
+fn is_nearly_full(state: &State, scope: &Scope) -> bool {
+    state.rows.records.get(scope).is_some_and(|row| {
+        let needed = state.record_usage(&row.owner).bytes + ROW_BYTES + scope.as_str().len();
+        needed > state.record_limit(&row.owner)
+    })
 }
