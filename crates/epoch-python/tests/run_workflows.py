@@ -77,7 +77,7 @@ async def _step(script: Script, name: str) -> Any:
         "start_to_close_timeout": timedelta(seconds=script.seconds),
         "retry_policy": RetryPolicy(timedelta(milliseconds=1), maximum_attempts=script.attempts),
     }
-    if script.is_local:
+    if script.is_local or name == "local":
         return await workflow.execute_local_activity(script.activity, name, **options)
     if script.total_seconds:
         options["schedule_to_close_timeout"] = timedelta(seconds=script.total_seconds)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 from datetime import timedelta
 from typing import Any
 
 import pytest
 from job_site import Site
-from run_stage import RunStage, Step, require_replays, run_stage
+from run_stage import Run, RunStage, Step, require_replays, run_stage
 from support import in_event_loop, until
 from temporalio.api.workflowservice import v1 as api
 from temporalio.exceptions import ApplicationError
@@ -24,6 +25,16 @@ async def require_refused(stage: RunStage, site: Site, stuck: Step) -> None:
     with pytest.raises(epochd.Superseded):
         await stage.write(stuck, "late")
     assert site.refusals(stage.scope) == [*earlier, "EPOCH_SUPERSEDED"]
+
+
+async def fence_step(run: Run) -> None:
+    """Waits until the block's first empty step has completed."""
+    fence = None
+    async for event in run.fetch_history_events(wait_new_event=True):
+        if event.activity_task_scheduled_event_attributes.activity_type.name == "epochd.fence":
+            fence = event.event_id
+        if event.activity_task_completed_event_attributes.scheduled_event_id == fence:
+            return
 
 
 @pytest.mark.parametrize("has_written", [False, pytest.param(True, marks=slow)])
@@ -82,12 +93,7 @@ async def test_a_step_goes_on_without_the_one_beside_it_that_was_given_up(
         run = await stage.start(stage.script("a b", is_tolerant=True))
         stuck, beside = await stage.step("a"), await stage.step("b")
         await stage.abandon(stuck, is_final=True)
-        fence = None
-        async for event in run.fetch_history_events(wait_new_event=True):
-            if event.activity_task_scheduled_event_attributes.activity_type.name == "epochd.fence":
-                fence = event.event_id
-            if event.activity_task_completed_event_attributes.scheduled_event_id == fence:
-                break
+        await fence_step(run)
         await require_refused(stage, site, stuck)
         await stage.write(beside, "beside")
         beside.end()
@@ -123,6 +129,24 @@ async def test_a_local_activitys_retry_fences_it_and_it_has_no_task_intent(site:
             retry.grant.task_intent()
         await run.terminate()
         assert site.bodies("job", stage.id) == []
+
+
+@pytest.mark.usefixtures("site")
+@in_event_loop
+async def test_a_local_activity_cannot_resume_late_while_another_step_runs() -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("long local"))
+        local = await stage.step("local")
+        handle, position = local.grant.detach(), local.grant._lease.arguments.step.number
+        local.end()
+        long = await stage.step("long")
+        await fence_step(run)
+        with pytest.raises(epochd.AttemptReplaced):
+            async with stage.client.resume(handle, step=position, beside_from=1, barriers=[]):
+                pytest.fail("a stuck attempt of the local activity has run")
+        long.end()
+        await run.result()
+        await require_replays(run)
 
 
 @slow
@@ -165,4 +189,11 @@ def test_a_step_that_was_given_up_is_reported_until_a_step_has_succeeded_with_it
     first, second = positions.begin(now_ms=2), positions.begin(now_ms=2)
     assert first["given_up"] == second["given_up"] == [failed["step"]]
     positions.succeed(first)
-    assert positions.begin(now_ms=3) == {"step": 3000, "beside_from": long["step"], "given_up": []}
+    assert positions.begin(now_ms=3) == {"step": 1004, "beside_from": long["step"], "given_up": []}
+
+
+def test_a_repeated_workflow_task_ends_the_step_of_the_one_that_was_lost() -> None:
+    alone, beside = Positions(), Positions()
+    beside.begin(now_ms=1)
+    assert copy.deepcopy(alone).begin(now_ms=2)["step"] < alone.begin(now_ms=9)["beside_from"]
+    assert copy.deepcopy(beside).begin(now_ms=2)["step"] == beside.begin(now_ms=9)["step"]

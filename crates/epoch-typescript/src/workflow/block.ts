@@ -80,8 +80,9 @@ export class Block {
     return { scope: this.terms.scope, position: this.#positions.begin(Date.now()), ...this.#issued };
   }
 
-  succeedStep({ position }: StepGrant): void {
-    this.#positions.succeed(position);
+  succeedStep({ position }: StepGrant, { isLocal }: { isLocal: boolean }): void {
+    this.#positions.succeed(position, { isLocal });
+    if (isLocal) this.#startFence();
   }
 
   /** `runId` is the new run's, if the step has failed because the workflow was reset. */
@@ -91,8 +92,7 @@ export class Block {
       this.#issued.run_id = runId;
       this.#positions.reset();
     }
-    if (this.#isFencing || !this.#needsFence()) return;
-    void enclosing.run([this], () => CancellationScope.nonCancellable(() => this.#fence()));
+    this.#startFence();
   }
 
   /** Releases the scope once, even in a cancelled workflow. It never rejects. */
@@ -112,6 +112,11 @@ export class Block {
 
   #needsFence(): boolean {
     return this.#positions.needsFence && !this.hasEnded && !this.isFromOldWorker;
+  }
+
+  #startFence(): void {
+    if (this.#isFencing || !this.#needsFence()) return;
+    void enclosing.run([this], () => CancellationScope.nonCancellable(() => this.#fence()));
   }
 
   /** Runs empty steps, because the next real step may be far off. */

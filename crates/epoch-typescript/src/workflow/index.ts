@@ -37,8 +37,8 @@ type Work<T> = () => T | PromiseLike<T>;
  * Holds `scope` while `work` runs in a workflow. Each activity that `work` schedules gets the grant from
  * `currentGrant()`. Child workflows, and handlers of signals and updates, do not. Workers need `epochdPlugin`.
  *
- * Once an activity's retry or a later activity has begun, every guard refuses the earlier attempt. Activities that
- * overlap do not refuse each other.
+ * Once an activity's retry or a later activity has begun, the guards in the plugin's `barriers` refuse the earlier
+ * attempt. Activities that overlap do not refuse each other.
  *
  * The scope is released when `work` ends, also by a failure, a cancellation or `continueAsNew`. A terminated run
  * cannot release, so the next run with its workflow id replaces it. Other workflows wait until the TTL ends.

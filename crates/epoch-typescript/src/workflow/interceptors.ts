@@ -85,7 +85,8 @@ async function scheduleStep<Input extends ActivityInput | LocalActivityInput>(
   const header = defaultPayloadConverter.toPayload(sent.map(({ grant }) => grant));
   try {
     const result = await next({ ...input, headers: { ...input.headers, [GRANTS_HEADER]: header } });
-    for (const { block, grant } of sent) block.succeedStep(grant);
+    const isLocal = schedule === scheduleLocalActivity;
+    for (const { block, grant } of sent) block.succeedStep(grant, { isLocal });
     return result;
   } catch (error) {
     const runId = runAfterReset(error);

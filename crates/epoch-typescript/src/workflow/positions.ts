@@ -15,7 +15,7 @@ export class Positions {
   #besideFrom = 0;
   #overlaps = 0;
   readonly #pending = new Set<number>();
-  /** The steps that have ended without success, until a step that reported them has succeeded. */
+  /** The steps that may still have a running attempt, until a step has reported them. */
   #givenUp: number[] = [];
 
   /** Whether a step that was given up may still share its epoch with a pending one. */
@@ -24,7 +24,10 @@ export class Positions {
   }
 
   begin(nowMs: number): Position {
-    const step = Math.max(this.#last + 1, nowMs * POSITIONS_PER_MS);
+    // A lost workflow task is repeated at a later time, and its local activity may still run. With the same position,
+    // the repetition ends that one, although others run beside it.
+    const earliest = this.#pending.size > 0 ? 0 : nowMs * POSITIONS_PER_MS;
+    const step = Math.max(this.#last + 1, earliest);
     this.#last = step;
     if (this.#pending.size === 0 || this.#overlaps >= OVERLAPS_MAX) {
       this.#besideFrom = Math.min(step, ...this.#pending);
@@ -36,9 +39,11 @@ export class Positions {
     return { step, beside_from: this.#besideFrom, given_up: [...this.#givenUp] };
   }
 
-  succeed({ step, given_up: reported }: Position): void {
-    this.#pending.delete(step);
-    this.#givenUp = this.#givenUp.filter((each) => !reported.includes(each));
+  succeed(position: Position, { isLocal }: { isLocal: boolean }): void {
+    // A local activity has no attempt number, so an earlier attempt that resumed late would win.
+    if (isLocal) this.giveUp(position);
+    this.#pending.delete(position.step);
+    this.#givenUp = this.#givenUp.filter((each) => !position.given_up.includes(each));
   }
 
   giveUp({ step }: Position): void {

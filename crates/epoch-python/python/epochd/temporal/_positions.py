@@ -20,7 +20,7 @@ class Positions:
         self._beside_from = 0
         self._overlaps = 0
         self._pending: set[int] = set()
-        #: The steps that have ended without success, until a step that reported them has succeeded.
+        #: The steps that may still have a running attempt, until a step has reported them.
         self._given_up: list[int] = []
 
     @property
@@ -29,7 +29,10 @@ class Positions:
         return bool(self._given_up and self._pending)
 
     def begin(self, now_ms: int) -> Position:
-        step = self._last = max(self._last + 1, now_ms * _POSITIONS_PER_MS)
+        # A lost workflow task is repeated at a later time, and its local activity may still run.
+        # With the same position, the repetition ends that one, although others run beside it.
+        earliest = 0 if self._pending else now_ms * _POSITIONS_PER_MS
+        step = self._last = max(self._last + 1, earliest)
         if not self._pending or self._overlaps >= _OVERLAPS_MAX:
             self._beside_from = min(self._pending, default=step)
             self._given_up = [each for each in self._given_up if each >= self._beside_from]
@@ -38,7 +41,10 @@ class Positions:
         self._pending.add(step)
         return Position(step=step, beside_from=self._beside_from, given_up=[*self._given_up])
 
-    def succeed(self, position: Position) -> None:
+    def succeed(self, position: Position, *, is_local: bool = False) -> None:
+        if is_local:
+            # It has no attempt number, so an earlier attempt that resumed late would win.
+            self.give_up(position)
         self._pending.discard(position["step"])
         self._given_up = [each for each in self._given_up if each not in position["given_up"]]
 

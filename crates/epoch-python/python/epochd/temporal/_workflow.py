@@ -64,8 +64,9 @@ def workflow_grant(
     """Holds `scope` for an `async with` block of workflow code.
 
     Each activity that the block starts gets the grant from `epochd.current_grant()`. Child
-    workflows do not. Once an activity's retry or a later activity has begun, every guard refuses
-    the earlier attempt. Activities that overlap do not refuse each other.
+    workflows do not. Once an activity's retry or a later activity has begun, the guards in the
+    plugin's `barriers` refuse the earlier attempt. Activities that overlap do not refuse each
+    other.
 
     The grant is renewed only while an activity runs, so `ttl` is the longest pause between two of
     them. The scope is released however the block ends. If the run is terminated, the next run of
@@ -137,12 +138,12 @@ class _Block:
         position = self._positions.begin(workflow.time_ns() // 1_000_000)
         return StepGrant(scope=self._scope, position=position, **self._grant)
 
-    def end_step(self, sent: StepGrant, error: BaseException | None) -> None:
+    def end_step(self, sent: StepGrant, error: BaseException | None, *, is_local: bool) -> None:
         assert self._grant is not None
         if error is None:
-            self._positions.succeed(sent["position"])
-            return
-        self._positions.give_up(sent["position"])
+            self._positions.succeed(sent["position"], is_local=is_local)
+        else:
+            self._positions.give_up(sent["position"])
         run_id = _run_after_reset(error)
         if run_id and run_id != self._grant["run_id"]:
             self._grant["run_id"] = run_id
@@ -298,12 +299,14 @@ def _start_step(
     if not blocks or input.activity in OWN_ACTIVITIES:
         return start(input)
 
+    is_local = isinstance(input, worker.StartLocalActivityInput)
+
     def send() -> workflow.ActivityHandle[Any]:
         grants = [block.begin_step() for block in blocks]
 
         def end(error: BaseException | None) -> None:
             for block, sent in zip(blocks, grants):
-                block.end_step(sent, error)
+                block.end_step(sent, error, is_local=is_local)
 
         try:
             step = start(dataclasses.replace(input, headers=with_grants(input.headers, grants)))
@@ -337,7 +340,7 @@ def _start_step(
     return cast("workflow.ActivityHandle[Any]", task)
 
 
-def _run_after_reset(error: BaseException) -> str | None:
+def _run_after_reset(error: BaseException | None) -> str | None:
     """If a step has failed because its workflow was reset, returns the new run's id."""
     # A local activity's failure comes without an `ActivityError` around it.
     cause = error.cause if isinstance(error, ActivityError) else error

@@ -344,6 +344,16 @@ test("a step's stuck attempt", async (all) => {
     assert.deepEqual(await stored(), []);
   });
 
+  await all.test('gives up a local activity that has succeeded beside another step', async (t) => {
+    const hang = new Hang<Grant>(t);
+    const { serve, run } = story(t);
+    await serve({ long: () => hang.wait(currentGrant()), quick: () => Promise.resolve() });
+    const workflow = await run([['long', 'local quick']]);
+    await hang.reached();
+    await until(async () => JSON.stringify(await workflow.fetchHistory()).includes('epochd.fence'));
+    await workflow.terminate();
+  });
+
   await all.test('does not fail the attempt that follows an activity reset', async (t) => {
     const [stuck, retry] = [new Hang<Running>(t), new Hang<number>(t)];
     const { id, serve, run } = story(t);
