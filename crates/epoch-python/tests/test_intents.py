@@ -118,6 +118,8 @@ def test_a_steps_blocks_in_one_attempt_share_its_intent_unless_they_have_their_o
         with reused():
             write("credit")
         assert write("debit", attempt=2)
+    with reused():
+        write("credit", attempt=2)
     client.release(handle)
     assert notes(admin, report_id) == ["debit"]
 

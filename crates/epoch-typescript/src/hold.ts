@@ -1,6 +1,7 @@
 // A `Hold` ties one grant's block to its session. The session outlasts the block while an admitted
 // transaction is open.
 
+import { shared } from './attempts/ambient.js';
 import type { Delivery } from './attempts/delivery.js';
 import { ASK_MS, replacementFor } from './attempts/replacement.js';
 import type { TaskAttempt } from './attempts/task.js';
@@ -14,7 +15,7 @@ import type { Lease } from './lease.js';
 import { Session } from './session.js';
 import type { GrantRequest } from './settings.js';
 import { onAbort, polling } from './signals.js';
-import { requireNamedBarriers, runIdOf, type Step } from './step.js';
+import { requireNamedBarriers, runIdOf, type Step, taskOf } from './step.js';
 import type { ChainDocuments } from './trust-chain.js';
 import { warn } from './warn.js';
 
@@ -35,6 +36,7 @@ export class Hold implements Lease {
   isUnaware = false;
   hasUnstableTask = false;
   isDetached = false;
+  firstEpoch = 0;
   readonly intentUser: object;
   readonly dismissal: AbortSignal | undefined;
   /**
@@ -63,8 +65,10 @@ export class Hold implements Lease {
     this.#delivery = delivery;
     const attempt = delivery?.attemptFor?.(request.scope) ?? delivery?.attempt;
     const numbered = step && { ...step, attempt: step.attempt ?? attempt?.attempt };
-    const isInAttempt = !numbered || numbered.attempt === attempt?.attempt;
-    this.intentUser = (isInAttempt ? delivery?.attempt : undefined) ?? this;
+    this.intentUser = delivery?.attempt ?? this;
+    if (step?.attempt !== undefined && step.attempt !== attempt?.attempt) {
+      this.intentUser = shared({ task: taskOf(step), attempt: step.attempt });
+    }
     this.#session = new Session(cluster, { ...request, attempt }, numbered, () => this.#review());
     this.signal = polling(this.#lost.signal, () => this.loss());
     this.closed = new Promise((resolve) => (this.#markClosed = resolve));
@@ -89,7 +93,7 @@ export class Hold implements Lease {
 
   get task(): string | undefined {
     const { step } = this.#session;
-    return step ? `${this.runId}/${step.position}` : this.attempt?.task;
+    return step ? taskOf(step) : this.attempt?.task;
   }
 
   get abandonment(): GrantLost | undefined {
@@ -124,6 +128,7 @@ export class Hold implements Lease {
   async begin(): Promise<void> {
     if (!this.isStep) await this.#delivery?.beforeOpen?.(this.#session.cluster);
     await this.#session.begin();
+    this.firstEpoch = this.epoch;
   }
 
   follow(refusedEpoch: number): Promise<boolean> {

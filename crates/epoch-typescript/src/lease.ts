@@ -10,11 +10,13 @@ export interface Lease {
   readonly scope: string;
   /** The current epoch. It rises when a step follows. Read it together with `certificate()`. */
   readonly epoch: number;
+  /** The epoch with which the block began. */
+  readonly firstEpoch: number;
   readonly incarnation: string;
   readonly holder: string;
   /** The attempt that encloses the grant or the step. All grants of one run of a job's function share this object. */
   readonly attempt: TaskAttempt | undefined;
-  /** Whose uses of an intent count together: the attempt, unless there is none or the step has another number. */
+  /** Whose uses of an intent count together: the attempt of the step or the job, or else the block. */
   readonly intentUser: object;
   /** The name from which `taskIntent` derives: the step's, or else the attempt's. */
   readonly task: string | undefined;

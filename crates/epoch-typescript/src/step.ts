@@ -67,8 +67,9 @@ export function requireNamedBarriers({ namesBarriers }: { namesBarriers: boolean
 }
 
 /** Refuses a step's intent id that is built from its epoch. */
-export function requireStable({ isStep, epoch }: Lease, intent: unknown): void {
-  if (!isStep || typeof intent !== 'string' || !intent.includes(String(epoch))) return;
+export function requireStable({ isStep, firstEpoch, epoch }: Lease, intent: unknown): void {
+  if (!isStep || typeof intent !== 'string') return;
+  if (!intent.includes(String(firstEpoch)) && !intent.includes(String(epoch))) return;
   throw new UsageError(
     `the intent ${JSON.stringify(intent)} contains this step's epoch, which differs in the step's retry, so the ` +
       'retry would repeat the write; use g.taskIntent(), or build the id from g.runId ' +
@@ -105,6 +106,11 @@ export async function releaseAsStep(cluster: Cluster, step: Step): Promise<boole
 /** Returns the id of the run that began with the handle's grant. It has the session's public hash, as in epoch-core. */
 export function runIdOf({ sessionId, epoch }: Handle): string {
   return `${createHash('sha256').update(`epochd session\0${sessionId}`).digest('base64url')}.${epoch}`;
+}
+
+/** Returns the name that all attempts of the step share. */
+export function taskOf({ handle, position }: Step): string {
+  return `${runIdOf(handle)}/${position}`;
 }
 
 /** Builds the error of an attempt that the cluster no longer wants. `replacedBy` is a higher attempt, if known. */

@@ -56,7 +56,7 @@ class IntentUse(NamedTuple):
         if is_task_intent(self.intent):
             return bool(earlier) or self in _uses
         earlier.append(_uses.get(self, statement))
-        return statement is not None and any(digest != statement for digest in earlier)
+        return any(digest != statement for digest in earlier)
 
     @contextmanager
     def in_pipeline(self, statement: bytes | None) -> Iterator[None]:

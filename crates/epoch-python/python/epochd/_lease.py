@@ -183,6 +183,8 @@ class Lease:
         number = (self.arguments.step or self.arguments).attempt
         if self.attempt is not None and self.attempt.number == number:
             user = self.attempt.intent_user
+        elif self.is_step and number is not None:
+            user = (self.task, number)
         return IntentUse(user, database, write.scope, write.intent)
 
     def require_granted(self) -> None:

@@ -100,8 +100,8 @@ export function deliveryOf(attempt: TaskAttempt, options: object): Delivery {
   return origin?.state === 'running' ? origin : (running.get(key) ?? origin ?? new Delivery(shared(attempt)));
 }
 
-/** Returns one object for all grants that name `attempt` in their options, so that they know each other's intents. */
-function shared(attempt: TaskAttempt): TaskAttempt {
+/** Returns one object for all blocks that name `attempt` in their options, so that they know each other's intents. */
+export function shared(attempt: TaskAttempt): TaskAttempt {
   const key = describeAttempt(attempt);
   const known = named.get(key) ?? attempt;
   named.delete(key);

@@ -83,6 +83,7 @@ test("a step's blocks in one attempt share its intent, unless they have numbers 
     await assert.rejects(write('credit'), { name: 'IntentReused' });
     assert.equal((await write('debit', 2)).replayed, true);
   });
+  await assert.rejects(write('credit', 2), { name: 'IntentReused' });
   assert.deepEqual(await stored(), ['debit']);
 });
 
