@@ -21,8 +21,8 @@ use crate::session::Grant;
 struct Credentials {
     certificate: String,
     proof: Option<String>,
-    /// The grant's task intent, and whether it is that of a `step` or of a `task`.
-    block: Option<(&'static str, IntentId)>,
+    /// The intent id that all attempts of the grant's step or task share.
+    task_intent: Option<IntentId>,
 }
 
 impl Credentials {
@@ -43,17 +43,11 @@ impl Credentials {
                 &Uuid::new_v4().to_string(),
             )
         });
-        let kind = if grant.step().is_some() {
-            "step"
-        } else {
-            "task"
-        };
         let intent = grant.task().map(|task| task.intent("")).transpose();
-        let intent = intent.map_err(|error| Error::usage(error.to_string()))?;
         Ok(Self {
             certificate,
             proof,
-            block: intent.map(|intent| (kind, intent)),
+            task_intent: intent.map_err(|error| Error::usage(error.to_string()))?,
         })
     }
 }

@@ -41,7 +41,7 @@ use epoch_core::{Reason, error_chain};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
-pub(crate) use self::action::{Action, Credentials, FAILED_BEFORE, Passed, Proof, Replay, Target};
+pub(crate) use self::action::{Action, Credentials, Passed, Proof, Replay, Target};
 use self::admission::Admission;
 use self::barrier::Readers;
 pub(crate) use self::barrier::task_mark;

@@ -36,6 +36,29 @@ pub(crate) enum Naming {
     Missing,
 }
 
+impl Naming {
+    /// The value of `Epoch-Step` or `epochd/step` in the answer to a write.
+    pub(crate) fn step_mark(self, is_done: bool) -> Option<&'static str> {
+        (self == Self::Step).then_some(if is_done { "done" } else { "taken" })
+    }
+
+    /// The message for a caller that gets an earlier call's error as a replay.
+    pub(crate) fn failed_before(self) -> String {
+        let cause =
+            "this request has failed before, and may have had an effect, so it was not sent again";
+        match self {
+            Self::Step => format!(
+                "{cause}; to send it again, use a new step, or list an error that has no effect \
+                 in `not_done` {UPGRADE_STEP}"
+            ),
+            Self::Declared | Self::Missing => format!(
+                "{cause}; to send it again, correct its body or arguments, give it another intent \
+                 id unless the route sets that, or have an operator run `epoch-gateway reopen`"
+            ),
+        }
+    }
+}
+
 impl Block {
     /// The id that all attempts of the block's step or task share.
     pub(crate) fn task_intent(&self) -> Option<IntentId> {

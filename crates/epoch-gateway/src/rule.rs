@@ -206,7 +206,8 @@ impl Rule {
 
     /// Whether only the caller's idempotency key keeps a retry from repeating a write.
     pub(crate) fn relies_on_key(&self) -> bool {
-        self.intent.is_none() && self.settings.repeatable != Some(true)
+        let uses_key = |intent: &Template| intent.uses("header.idempotency-key");
+        self.intent.as_ref().is_none_or(uses_key) && self.settings.repeatable != Some(true)
     }
 
     /// Whether the gateway must replace the caller's idempotency key by one derived from the

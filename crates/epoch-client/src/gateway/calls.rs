@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use epoch_core::Reason;
 
@@ -14,24 +14,39 @@ use crate::session::Grant;
 
 #[derive(Debug, Default)]
 pub(crate) struct GatewayCalls {
-    /// Whether an answer has said that the name of the grant's step is used up.
-    has_used_step: AtomicBool,
+    /// Whether an answer has said that the write with the step's name is done.
+    is_step_done: AtomicBool,
+    /// The method and URL of a write that took the step's name and failed. They are empty for a tool
+    /// call.
+    failed_as_step: OnceLock<String>,
     /// The method and URL of each write without a key that got no answer.
     unanswered: Mutex<BTreeSet<String>>,
 }
 
+impl Grant {
+    /// Whether `request` may take the name of the grant's step. After a write has failed under it,
+    /// only that write may. Otherwise the step would pass, and its retry would be refused for good.
+    pub(super) fn lends_step_to(&self, request: &str) -> bool {
+        let failed = self.gateway_calls().failed_as_step.get();
+        self.step().is_some() && failed.is_none_or(|failed| failed == request)
+    }
+}
+
 impl GatewayCalls {
-    /// Records an answer that has the step's name. Fails if it replays an answer that the caller has
-    /// already seen, because the caller has then made a second write, which was not sent.
-    pub(super) fn use_step(&self, is_replay: bool) -> Result<(), Error> {
-        let was_used = self.has_used_step.swap(true, Ordering::Relaxed);
-        if !(was_used && is_replay) {
+    /// Records the gateway's `mark` on an answer that has the step's name. Fails if the caller has
+    /// already seen that name done, because it has then made a second write.
+    pub(super) fn take_step(&self, mark: &str, request: &str) -> Result<(), Error> {
+        if mark != "done" {
+            self.failed_as_step.get_or_init(|| request.to_owned());
             return Ok(());
         }
-        let message = "a step's second unnamed write was not sent";
+        if !self.is_step_done.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let message = "a step has made two unnamed writes, and one may have been skipped";
         Err(
             Error::refused(Reason::IntentReused, message).with_next_step(
-                "give it an intent id, or make its route or tool `repeatable` (upgrade step \
+                "give each an intent id, or make its route or tool `repeatable` (upgrade step \
              \"Name each write through a gateway\" in the changelog of 0.3.0)",
             ),
         )

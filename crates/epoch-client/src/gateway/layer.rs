@@ -85,21 +85,24 @@ impl GatewayLayer {
     }
 
     /// Adds the layer's headers. Returns a value that tracks the request, if it is a write without a key.
-    fn attach<B>(&self, request: &mut Request<B>) -> Result<Option<PendingWrite>, Error> {
+    fn attach<B>(
+        &self,
+        request: &mut Request<B>,
+        line: &str,
+    ) -> Result<Option<PendingWrite>, Error> {
         let method = request.method();
         let url = self.origin.url(request.uri().path());
         let shown = Credentials::new(&self.grant, self.key.as_deref(), method.as_str(), &url)?;
         let is_unnamed = !method.is_safe() && !request.headers().contains_key("idempotency-key");
-        let pending = is_unnamed
-            .then(|| PendingWrite::new(&self.grant, format!("{method} {}", request.uri())));
+        let pending = is_unnamed.then(|| PendingWrite::new(&self.grant, line.to_owned()));
         let headers = request.headers_mut();
         headers.insert("epoch-certificate", sensitive(shown.certificate)?);
         if let Some(proof) = shown.proof {
             headers.insert("epoch-proof", sensitive(proof)?);
         }
         headers.insert("epoch-redirect", HeaderValue::from_static("manual"));
-        if let Some((kind, intent)) = shown.block {
-            let name = if kind == "step" {
+        if let Some(intent) = shown.task_intent {
+            let name = if self.grant.lends_step_to(line) {
                 "epoch-step"
             } else {
                 "epoch-task"
@@ -152,7 +155,8 @@ where
         let grant = self.layer.grant.clone();
         // Read the epoch before the certificate, so that a refusal never ends a newer epoch.
         let epoch = grant.epoch();
-        let attached = self.layer.attach(&mut request);
+        let line = format!("{} {}", request.method(), request.uri());
+        let attached = self.layer.attach(&mut request, &line);
         let sent = attached.map(|pending| (self.inner.call(request), pending));
         Box::pin(async move {
             let (sent, pending) = sent?;
@@ -178,10 +182,8 @@ where
             if let Some(detail) = header("epoch-detail") {
                 warn_of_failure(&grant, detail);
             }
-            if header("epoch-step").is_some() {
-                grant
-                    .gateway_calls()
-                    .use_step(header("idempotent-replayed").is_some())?;
+            if let Some(mark) = header("epoch-step") {
+                grant.gateway_calls().take_step(mark, &line)?;
             }
             if let Some(location) = head.headers.remove("epoch-location") {
                 head.headers.insert(LOCATION, location);

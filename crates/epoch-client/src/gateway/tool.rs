@@ -30,7 +30,12 @@ impl Grant {
         if let Some(proof) = shown.proof {
             meta.insert("epochd/proof".to_owned(), proof.into());
         }
-        if let Some((kind, intent)) = shown.block {
+        if let Some(intent) = shown.task_intent {
+            let kind = if self.lends_step_to(tool) {
+                "step"
+            } else {
+                "task"
+            };
             meta.insert(format!("epochd/{kind}"), intent.as_str().into());
         }
         Ok(meta)
@@ -49,8 +54,8 @@ impl Grant {
         if let Some(detail) = meta("epochd/detail").filter(|_| is_replay) {
             warn_of_failure(self, detail);
         }
-        if meta("epochd/step").is_some() {
-            self.gateway_calls().use_step(is_replay)?;
+        if let Some(mark) = meta("epochd/step") {
+            self.gateway_calls().take_step(mark, "")?;
         }
         let Some(reason) = meta("epochd/reason") else {
             return Ok(());

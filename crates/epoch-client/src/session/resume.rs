@@ -117,8 +117,9 @@ impl Client {
     #[deprecated(note = "call resume_step")]
     pub async fn resume_grant(&self, _handle: &GrantHandle) -> Result<Grant, Error> {
         Err(Error::usage(
-            "a resume must name its step, so that a stuck step is fenced: call resume_step \
-             (upgrade step \"Number the steps of a run\" in the changelog of 0.3.0)",
+            "a resume must name its step, so that a stuck step is fenced: call resume_step, and \
+             build no intent from the epoch (upgrade step \"Number the steps of a run\" in the \
+             changelog of 0.3.0)",
         ))
     }
 

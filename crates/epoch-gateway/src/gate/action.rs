@@ -121,8 +121,3 @@ pub(crate) enum Replay {
     /// An equal request with the same intent has failed, but may have had an effect.
     Failure,
 }
-
-/// The message for the caller of a [`Replay::Failure`].
-pub(crate) const FAILED_BEFORE: &str = "this request has failed before, and may have had an effect, \
-    so it was not sent again; to send it again, correct its body or arguments, give it another intent \
-    id unless the route sets that, or have an operator run `epoch-gateway reopen`";

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::body::Body;
 use crate::effect::Effect;
-use crate::gate::{FAILED_BEFORE, Passed, Replay};
+use crate::gate::{Passed, Replay};
 use crate::naming::Naming;
 use crate::refusal::Refusal;
 
@@ -79,7 +79,7 @@ pub(crate) fn passed(passed: Passed<Answer>, naming: Naming) -> Answer {
             outcome,
             revision,
             kind,
-        } => (replayed(&outcome, kind), Some(revision)),
+        } => (replayed(&outcome, kind, naming), Some(revision)),
         Passed::Barrier(receipt) => (typed("application/json", format!("{receipt}\n")), None),
     };
     if let Some(revision) = revision {
@@ -89,24 +89,24 @@ pub(crate) fn passed(passed: Passed<Answer>, naming: Naming) -> Answer {
     answer
 }
 
-/// Tells the caller if the call has used up the name of its step.
+/// Tells the caller if the call has taken the name of its step.
 pub(super) fn mark_step(headers: &mut HeaderMap, naming: Naming, effect: Effect) {
-    if naming == Naming::Step && effect == Effect::Done {
-        set(headers, "epoch-step", "done");
+    if let Some(mark) = naming.step_mark(effect == Effect::Done) {
+        set(headers, "epoch-step", mark);
     }
 }
 
-fn replayed(outcome: &[u8], kind: Replay) -> Answer {
+fn replayed(outcome: &[u8], kind: Replay, naming: Naming) -> Answer {
     let mut answer = decode(outcome).unwrap_or_else(|| match kind {
         // Use status 422, because no client retries it automatically.
-        Replay::Failure => stand_in(StatusCode::UNPROCESSABLE_ENTITY, FAILED_BEFORE),
+        Replay::Failure => stand_in(StatusCode::UNPROCESSABLE_ENTITY, &naming.failed_before()),
         Replay::Done => omitted(StatusCode::OK),
     });
     let headers = answer.headers_mut();
     set(headers, "idempotent-replayed", true);
     if kind == Replay::Failure {
         set(headers, "epoch-outcome", "failed");
-        set(headers, "epoch-detail", FAILED_BEFORE);
+        set(headers, "epoch-detail", naming.failed_before());
     }
     answer
 }

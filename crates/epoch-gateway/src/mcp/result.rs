@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::PREFIX;
 use super::message::text_at;
 use crate::effect::{Effect, IS_ERROR};
-use crate::gate::{FAILED_BEFORE, Replay};
+use crate::gate::Replay;
 use crate::json::Object;
 use crate::naming::Naming;
 use crate::refusal::Refusal;
@@ -68,10 +68,9 @@ pub(crate) fn failure_code(response: &[u8]) -> String {
     code.unwrap_or_else(|| "error".to_owned())
 }
 
-/// The key that tells the caller if the call has used up the name of its step.
+/// The key that tells the caller if the call has taken the name of its step.
 fn step_key(naming: Naming, is_done: bool) -> (&'static str, Value) {
-    let has_used_name = naming == Naming::Step && is_done;
-    ("step", has_used_name.then_some("done").into())
+    ("step", naming.step_mark(is_done).into())
 }
 
 /// The early response that names a call's task. The task has the name of its step, unless it fails.
@@ -122,13 +121,14 @@ pub(super) fn replayed(outcome: &[u8], revision: u64, kind: Replay, naming: Nami
         "This call was made before, but its result is not stored. Do not repeat it.";
     if kind == Replay::Failure {
         keys.push(("outcome", "failed".into()));
-        keys.push(("detail", FAILED_BEFORE.into()));
-        notice = format!("FAILED BEFORE: {FAILED_BEFORE}.\n{notice}");
+        let detail = naming.failed_before();
+        notice = format!("FAILED BEFORE: {detail}.\n{notice}");
+        keys.push(("detail", detail.into()));
         without_result = "This call has failed before, but its error is not stored.";
     } else {
         keys.push(("outcome", stored.is_none().then_some("omitted").into()));
-        keys.push(step_key(naming, true));
     }
+    keys.push(step_key(naming, kind != Replay::Failure));
     // The stand-in is marked as an error, because clients check any other result against the tool's
     // output schema.
     let stand_in = text_result(without_result, true).to_string();

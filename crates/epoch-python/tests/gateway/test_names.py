@@ -135,6 +135,19 @@ def test_a_step_names_one_write(
     assert stage.take_mails() == ["ada", "named"]
 
 
+def test_a_write_that_has_failed_keeps_the_name_of_its_step(
+    client: epochd.Client, stage: Stage, http: Http, handle: str
+) -> None:
+    api = stage.api()
+    api.rejections = [429, 404]
+    gateway = epochd.Gateway(url := stage.gateway(api.url))
+    with pytest.raises(epochd.UsageError, match=NAME_IT), client.resume(handle, step=1) as g:
+        view = http.bound(gateway, g)
+        for path in ["create", "create", "update"]:
+            view.post(f"{url}/{path}")
+    assert api.lines == ["POST /create", "POST /create"]
+
+
 def test_a_steps_write_is_not_sent_under_a_name_that_is_built_from_its_epoch(
     client: epochd.Client, stage: Stage, http: Http, handle: str
 ) -> None:

@@ -17,4 +17,6 @@ export class BlockCalls {
   readonly awaited = new Map<string, string>();
   /** The digests of the calls that a gateway has reported as done under the step's name. */
   readonly doneAsStep = new Set<string>();
+  /** The digest of a call that took the step's name and failed. */
+  failedAsStep: string | undefined;
 }

@@ -26,8 +26,11 @@ export class Call extends Tries {
 
   override fields(method: string, url: string): Fields {
     const fields = super.fields(method, url);
+    const { unanswered, delegated, failedAsStep = this.digest } = this.lease.gatewayCalls;
+    const { step, ...others } = fields;
+    // If this call took the step's name too, the step would pass, and its retry's first write would be refused for good.
+    if (step !== undefined && failedAsStep !== this.digest) return { ...others, task: step };
     if (this.lease.task !== undefined) return fields;
-    const { unanswered, delegated } = this.lease.gatewayCalls;
     const isUnanswered = unanswered.has(this.digest) || [...delegated.values()].includes(this.digest);
     return isUnanswered ? { ...fields, unanswered: true } : fields;
   }
@@ -36,13 +39,14 @@ export class Call extends Tries {
     this.lease.gatewayCalls.unanswered.add(this.digest);
   }
 
-  /** Throws if the gateway has taken a step's second, equal write for a retry of its first. */
-  recordAnswer(gateway: string, stepMark: unknown, { isReplay }: { isReplay: boolean }): void {
+  /** Throws if the gateway has taken one of a step's two equal writes for a retry. */
+  recordAnswer(gateway: string, stepMark: unknown): void {
+    if (stepMark === 'taken') this.lease.gatewayCalls.failedAsStep = this.digest;
     if (stepMark !== 'done') return;
     const { doneAsStep } = this.lease.gatewayCalls;
-    if (isReplay && doneAsStep.has(this.digest)) {
+    if (doneAsStep.has(this.digest)) {
       const message =
-        'this step has made an equal write before, so this one was not sent; a step names only one write, ' +
+        'this step has made two equal writes, and only one was sent; a step names only one write, ' +
         `so give each of them an intent of its own ${NAME_EACH_WRITE}`;
       throw this.errorFor(fromGateway(gateway, 'INTENT_REUSED', message));
     }

@@ -50,7 +50,7 @@ function record(call: Call, summary: string, url: URL, { status, headers }: Resp
   const isReplay = headers.has('idempotent-replayed');
   // A proxy may have given up on a call that the gateway completes.
   if (status >= 500 && !headers.has('epoch-revision')) call.recordNoAnswer();
-  call.recordAnswer(url.origin, headers.get('epoch-step'), { isReplay });
+  call.recordAnswer(url.origin, headers.get('epoch-step'));
   // `epoch-outcome` is no proof, as it is also set on an error that the API itself replays.
   if (isReplay && headers.has('epoch-detail')) warnOfFailure(call.lease, summary, headers.get('epoch-detail'));
 }

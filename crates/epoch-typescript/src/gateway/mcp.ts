@@ -158,7 +158,7 @@ function recordResult(call: Call, message: Message, result: unknown): void {
   const { taskId } = membersOf(membersOf(result).task ?? result);
   if (taskId !== undefined) lease.gatewayCalls.delegated.set(taskId, call.digest);
   if (!marks['epochd/not-done']) recordWrite(lease, message, isReplay);
-  call.recordAnswer('mcp', marks['epochd/step'], { isReplay });
+  call.recordAnswer('mcp', marks['epochd/step']);
   if (!isReplay) return;
   reportReplay();
   if (marks['epochd/outcome'] === 'failed') warnOfFailure(lease, summaryOf(message), marks['epochd/detail']);

@@ -15,7 +15,7 @@ let job = '';
 const api = await serve(async ({ method = '', url = '' }, _, response) => {
   seen.push(`${method} ${url}`);
   if (url === '/hang') await until(() => mayAnswer);
-  response.writeHead(url === '/order' ? 303 : 200, { location: '/orders/1' }).end();
+  response.writeHead({ '/order': 303, '/busy': 429 }[url] ?? 200, { location: '/orders/1' }).end();
 });
 writeFileSync(`${folder}/routes.toml`, "route = [{ path = '/price', repeatable = true }]");
 const shop = new Gateway(await startGateway(api, `--config=${folder}/routes.toml`));
@@ -115,6 +115,16 @@ for (const second of ['/mail', '/another']) {
     await client.release(handle);
   });
 }
+
+test('a write that has failed keeps the name of its step', async () => {
+  const handle = await client.withGrant(job, (g) => g.detach());
+  const work = client.withResumed(handle, { step: 1 }, async (g) => {
+    for (const path of ['/busy', '/busy', '/mail']) await post(g, path);
+  });
+  await assert.rejects(work, asksForName(UsageError));
+  assert.deepEqual(seen, ['POST /busy', 'POST /busy']);
+  await client.release(handle);
+});
 
 test("a step's write is not sent under a name that is built from its epoch", async () => {
   const handle = await client.withGrant(job, (g) => g.detach());

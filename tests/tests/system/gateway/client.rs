@@ -284,10 +284,10 @@ async fn under_a_task_an_unnamed_write_is_refused() -> Result<()> {
     fixture.cluster.unharmed()
 }
 
-/// Runs two attempts of one step, each of which repeats its unnamed write.
-async fn write_in_two_attempts(
+/// Runs two attempts of one step.
+async fn in_two_attempts(
     fixture: &Fixture,
-    write: impl AsyncFn(&Grant) -> Result<Option<Reason>>,
+    work: impl AsyncFn(&Grant) -> Result<()>,
 ) -> Result<()> {
     let client = fixture.cluster.library_client()?;
     let options = OpenOptions::new(Duration::from_secs(3_600));
@@ -299,10 +299,42 @@ async fn write_in_two_attempts(
         let grant = client
             .resume_step(&handle, Step::new(StepNumber::FIRST))
             .await?;
-        assert_eq!(write(&grant).await?, None);
-        assert_eq!(write(&grant).await?, Some(Reason::IntentReused));
+        work(&grant).await?;
     }
     Ok(())
+}
+
+/// Runs two attempts of one step, each of which repeats its unnamed write.
+async fn write_in_two_attempts(
+    fixture: &Fixture,
+    write: impl AsyncFn(&Grant) -> Result<Option<Reason>>,
+) -> Result<()> {
+    in_two_attempts(fixture, async |grant| {
+        assert_eq!(write(grant).await?, None);
+        assert_eq!(write(grant).await?, Some(Reason::IntentReused));
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
+async fn a_request_that_has_failed_keeps_the_name_of_its_step() -> Result<()> {
+    let (api, mails) = mail_api();
+    let mut fixture = Fixture::start(&[], api).await?;
+    in_two_attempts(&fixture, async |grant| {
+        let http = http(&fixture.layer(grant)?)?;
+        for _try in 0..2 {
+            let missing = Request::post(fixture.gateway.url("/missing")).body(String::new())?;
+            assert_eq!(http.clone().oneshot(missing).await?.status(), 404);
+        }
+        let second = http.oneshot(fixture.mail("second")?).await;
+        assert_eq!(reason(second), Some(Reason::IntentRequired));
+        Ok(())
+    })
+    .await?;
+    assert!(mails.sent.lock().await.is_empty());
+    fixture.cluster.unharmed()
 }
 
 #[tokio::test]

@@ -15,6 +15,7 @@ const UPGRADE_STEP: &str =
 const ROUTES: &str = "route = [
     { path = '/declared/named', scope = 'declared', intent = 'order' },
     { path = '/declared/repeatable', scope = 'declared', repeatable = true },
+    { path = '/declared/keyed', scope = 'charge', intent = '{header.Idempotency-Key}' },
     { path = '/declared/read', read_only = true },
 ]";
 
@@ -95,7 +96,11 @@ async fn a_step_lends_its_name_to_one_write(site: &Site, gateway: &Gateway) -> R
     };
     let old = site.grant("steps").await?;
     let failed = write(&old, &first, "wrong").header("x-status", 400);
-    assert_eq!(failed.answer().await?.is(400).header("epoch-step"), None);
+    let failed = failed.answer().await?.is(400);
+    assert_eq!(failed.header("epoch-step"), Some("taken"));
+    let again = write(&old, &first, "wrong").answer().await?.is(400);
+    let detail = again.header("epoch-detail").unwrap_or_default();
+    assert!(detail.ends_with(UPGRADE_STEP), "{again:?}");
     let sent = write(&old, &first, "right").answer().await?.is(200);
     assert_eq!(sent.header("epoch-step"), Some("done"));
 
@@ -127,6 +132,11 @@ async fn a_key_that_an_sdk_makes_up_is_no_name(site: &Site, gateway: &Gateway) -
             let refusal = charge(key).header(block, &task).answer().await?;
             assert_names_upgrade_step(&refusal.refuses(REQUIRED));
         }
+        let keyed = gateway
+            .post_as(&grant, "declared/keyed")
+            .header(block, &task);
+        let refusal = keyed.header("idempotency-key", RANDOM).answer().await?;
+        refusal.refuses(REQUIRED);
         let named = charge(&format!("{block}-{RANDOM}")).header(block, &task);
         named.answer().await?.is(200);
     }

@@ -2,8 +2,8 @@
 //! has seen an answer to.
 //!
 //! **Invariant:** the repetition of an unnamed write that got no answer is never sent. In a step it
-//! is replayed under the step's name. But once the client has seen that name used up, any other
-//! unnamed write is refused, even an equal one, because a replay would skip it.
+//! is replayed under the step's name, which belongs to the first unnamed write. Once the client has
+//! seen that write done, even an equal one is refused, because a replay would skip it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -34,8 +34,9 @@ pub(super) struct Progress {
 impl Progress {
     /// Call this before the client gets the response.
     pub(super) fn record_response(&self, response: &[u8]) {
-        let has_used_step = text_at(response, "result._meta.epochd/step").is_some();
-        self.has_used_step.store(has_used_step, Ordering::SeqCst);
+        let mark = text_at(response, "result._meta.epochd/step");
+        let is_done = mark.as_deref() == Some("done");
+        self.has_used_step.store(is_done, Ordering::SeqCst);
     }
 }
 
@@ -54,6 +55,8 @@ pub(super) struct Calls {
     latest: VecDeque<Call>,
     /// The payloads of the unnamed writes that the client has given up waiting for.
     unanswered: BTreeSet<[u8; 32]>,
+    /// The payload of the step's first unnamed write.
+    step_write: Option<[u8; 32]>,
     /// Whether a call that has left `latest` has used up the name of its step.
     has_used_step: bool,
 }
@@ -95,7 +98,7 @@ impl Calls {
     fn admit_unnamed(&mut self, payload: [u8; 32], naming: Naming) -> Result<()> {
         if naming == Naming::Step {
             let is_used = self.has_used_step || self.latest.iter().any(Call::has_used_step);
-            return if is_used {
+            return if is_used || *self.step_write.get_or_insert(payload) != payload {
                 Err(naming::second_in_step())
             } else {
                 Ok(())

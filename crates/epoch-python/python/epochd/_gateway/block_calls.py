@@ -21,6 +21,8 @@ class BlockCalls:
         self.awaited: dict[str, str] = {}
         #: The digests of the calls that a gateway has reported as done under the step's name.
         self.done_as_step: set[str] = set()
+        #: The digest of a call that took the step's name and failed.
+        self.failed_as_step: str | None = None
         task = _current_task()
         self._task = weakref.ref(task) if task else None
 

@@ -29,19 +29,25 @@ class Call(Tries):
         fields = super().fields(method, url)
         if self.lease.task is None and self.digest in self._calls.unanswered:
             fields["unanswered"] = True
+        if "step" in fields and self._calls.failed_as_step not in (None, self.digest):
+            # If this call took the step's name too, the step would pass, and its retry's first
+            # write would be refused for good.
+            fields["task"] = fields.pop("step")
         return fields
 
     def record_no_answer(self) -> None:
         self._calls.unanswered.add(self.digest)
 
-    def record_answer(self, gateway: str, step_mark: object, *, is_replay: bool) -> None:
-        """Raises if the gateway has taken a step's second, equal write for a retry of its first."""
+    def record_answer(self, gateway: str, step_mark: object) -> None:
+        """Raises if the gateway has taken one of a step's two equal writes for a retry."""
+        if step_mark == "taken":
+            self._calls.failed_as_step = self.digest
         if step_mark != "done":
             return
-        if is_replay and self.digest in self._calls.done_as_step:
+        if self.digest in self._calls.done_as_step:
             message = (
-                "this step has made an equal write before, so this one was not sent; a step names "
-                f"only one write, so give each of them an intent of its own {NAME_EACH_WRITE}"
+                "this step has made two equal writes, and only one was sent; a step names only "
+                f"one write, so give each of them an intent of its own {NAME_EACH_WRITE}"
             )
             raise self.error_for(from_gateway(gateway, "INTENT_REUSED", message))
         self._calls.done_as_step.add(self.digest)

@@ -61,13 +61,12 @@ class Hop(Call):
         marks = response.headers
         if "epoch-reason" in marks:
             return False
-        is_replay = "idempotent-replayed" in marks
         if response.status_code >= 500 and "epoch-revision" not in marks:
             # A proxy may have given up on a call that the gateway completes.
             self.record_no_answer()
-        self.record_answer(self._origin, marks.get("epoch-step"), is_replay=is_replay)
+        self.record_answer(self._origin, marks.get("epoch-step"))
         # `epoch-outcome` is no proof, as it is also set on an error that the API itself replays.
-        if is_replay and "epoch-detail" in marks:
+        if "idempotent-replayed" in marks and "epoch-detail" in marks:
             call = f"a {self._request.method} to {self._origin}"
             warn_of_failure(self.lease, call, marks["epoch-detail"])
         return True

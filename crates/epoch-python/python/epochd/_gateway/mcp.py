@@ -104,7 +104,7 @@ async def call_fenced(
                 raise
             break
     marks = _meta_of(result)
-    call.record_answer("mcp", marks.get("epochd/step"), is_replay=is_replay(result))
+    call.record_answer("mcp", marks.get("epochd/step"))
     if is_replay(result) and marks.get("epochd/outcome") == "failed":
         warn_of_failure(lease, f"a call of the tool {tool!r}", marks.get("epochd/detail"))
     for answers in _collectors.get():

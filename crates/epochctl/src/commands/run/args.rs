@@ -143,8 +143,9 @@ impl RunArgs {
         let number = self.step.ok_or_else(|| {
             CliError::usage(
                 "--resume needs --step, so that a stuck step is fenced",
-                "give each step a higher --step than the one before it, and no --task (upgrade \
-                 step \"Number the steps of a run\" in the changelog of 0.3.0)",
+                "give each step a higher --step than the one before it, and no --task; build no \
+                 intent from $EPOCH (upgrade step \"Number the steps of a run\" in the changelog \
+                 of 0.3.0)",
             )
         })?;
         Ok(Step::new(number)

@@ -151,6 +151,10 @@ impl Wrapper {
     /// Answers as the server.
     pub(super) async fn finish(&mut self, request: &Value) -> Result<()> {
         let result = json!({"content": [], "structuredContent": {"ok": true}});
+        self.finish_with(request, &result).await
+    }
+
+    async fn finish_with(&mut self, request: &Value, result: &Value) -> Result<()> {
         let response = json!({"jsonrpc": "2.0", "id": request["id"], "result": result});
         Ok(self
             .server
@@ -169,6 +173,12 @@ impl Wrapper {
         let response: Value = next_line(&mut self.output).await?.parse()?;
         assert_eq!(response["id"], request["id"], "{response}");
         Ok(())
+    }
+
+    /// Answers with `result` as the server, and returns what the client gets.
+    pub(super) async fn answer_with(&mut self, received: &Value, result: &Value) -> Result<Value> {
+        self.finish_with(received, result).await?;
+        Ok(next_line(&mut self.output).await?.parse()?)
     }
 
     /// Call this after the server has exited. Returns the next line that had reached the server.

@@ -118,6 +118,23 @@ async fn a_step_has_one_unnamed_write() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs tools (postgres): run scripts/test system"]
+async fn a_write_that_has_failed_keeps_the_name_of_its_step() -> Result<()> {
+    let mut site = Site::sqlite().await?;
+    site.put("certificate", &site.grant(SCOPE).await?.certificate)?;
+    let step = task_intent("run/1")?;
+    let variables = [("EPOCH_TASK_INTENT", &*step), ("EPOCH_STEP", "1")];
+    let mut wrapper = start(&site, &variables).await?;
+    let running = wrapper.forward(&call("create", 1)).await?;
+    let result = json!({"content": [], "isError": true});
+    let failed = wrapper.answer_with(&running, &result).await?;
+    assert_eq!(failed["result"]["_meta"]["epochd/step"], "taken");
+    let second = wrapper.ask(&call("update", 2)).await?;
+    assert_eq!(reason(&second), "INTENT_REUSED");
+    site.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test system"]
 async fn the_wrapper_knows_its_task_although_the_client_drops_the_variables() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let wrapper = site.command("stdio --scope-prefix jobs/")?.into_std();
