@@ -64,7 +64,8 @@ impl Template {
     }
 
     pub(crate) fn uses(&self, variable: &str) -> bool {
-        self.variables.iter().any(|(name, _)| name == variable)
+        let mut names = self.variables.iter().map(|(name, _)| name);
+        names.any(|name| name.eq_ignore_ascii_case(variable))
     }
 
     /// Fills in the variables. With `is_scope`, no two requests with different values get the same

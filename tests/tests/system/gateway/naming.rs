@@ -98,7 +98,8 @@ async fn a_step_lends_its_name_to_one_write(site: &Site, gateway: &Gateway) -> R
     let failed = write(&old, &first, "wrong").header("x-status", 400);
     let failed = failed.answer().await?.is(400);
     assert_eq!(failed.header("epoch-step"), Some("taken"));
-    let again = write(&old, &first, "wrong").answer().await?.is(400);
+    let again = write(&old, &first, "wrong").answer().await?;
+    let again = again.replays(400, &failed.text);
     let detail = again.header("epoch-detail").unwrap_or_default();
     assert!(detail.ends_with(UPGRADE_STEP), "{again:?}");
     let sent = write(&old, &first, "right").answer().await?.is(200);
