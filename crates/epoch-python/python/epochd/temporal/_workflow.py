@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import AsyncIterator, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import Awaitable, Iterable
+from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, Callable, TypeVar, cast
@@ -243,8 +243,7 @@ class WorkflowInbound(worker.WorkflowInboundInterceptor):
 
     async def execute_workflow(self, input: worker.ExecuteWorkflowInput) -> Any:
         _run.set(self)
-        async with self._ending_on_error():
-            result = await super().execute_workflow(input)
+        result = await self._ending_on_error(super().execute_workflow(input))
         await self._end_run()
         return result
 
@@ -252,17 +251,15 @@ class WorkflowInbound(worker.WorkflowInboundInterceptor):
         _run.set(self)
         # If the signal came first, `set_signal_handler` starts the handler in the caller's context.
         _blocks.set(())
-        async with self._ending_on_error():
-            await super().handle_signal(input)
+        await self._ending_on_error(super().handle_signal(input))
 
     async def handle_update_handler(self, input: worker.HandleUpdateInput) -> Any:
         _run.set(self)
         return await super().handle_update_handler(input)
 
-    @asynccontextmanager
-    async def _ending_on_error(self) -> AsyncIterator[None]:
+    async def _ending_on_error(self, work: Awaitable[Any]) -> Any:
         try:
-            yield
+            return await work
         except BaseException as error:
             if _ends_run(error):
                 await self._end_run()
