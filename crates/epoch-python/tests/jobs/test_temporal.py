@@ -158,6 +158,7 @@ def test_a_reset_attempt_1_replaces_attempt_2(job: Job) -> None:
     job.run.unpause()
     old = job.attempt(2)
     assert isinstance(old("hold"), float)
+    assert old("barriers") is None
     new = job.successor(reset=True)
     job.take_over(new, "reset from attempt 2")
     job.require_fenced(old)

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.usefixtures("site")
 
 async def hold(stage: RunStage, step: Step) -> None:
     """Lets the step enter a block that it never leaves."""
-    hold = stage.client.grant(stage.scope, ttl="1h")
+    hold = stage.client.grant(stage.scope, ttl="1h", barriers=[])
     step.grant = await step.do(hold.__enter__)
 
 

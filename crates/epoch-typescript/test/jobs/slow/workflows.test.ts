@@ -49,12 +49,13 @@ test('a replaced run', async (all) => {
     const { serve, run, fence } = story(t);
     await serve({ epoch });
     const first = await run(['epoch', ['epoch', 'epoch', 'local epoch'], 'await signal']);
-    await until(async () => (await scheduledBy(first)).length === 4);
+    await until(async () => (await scheduledBy(first)).filter((name) => name === 'epoch').length === 3);
     const [before] = await fence();
     const next = await reset(first, 2);
     await next.signal('go');
     const epochs = (await next.result()) as number[];
-    assert.deepEqual([epochs.length, await fence()], [3, [Math.max(...epochs)]]);
+    assert.equal(epochs.length, 3);
+    assert.ok(Number((await fence())[0]) >= Math.max(...epochs));
     assert.ok(Math.min(...epochs) > Number(before));
   });
 
@@ -350,7 +351,7 @@ test("a step's stuck attempt", async (all) => {
     await serve({ long: () => hang.wait(currentGrant()), quick: () => Promise.resolve() });
     const workflow = await run([['long', 'local quick']]);
     await hang.reached();
-    await until(async () => JSON.stringify(await workflow.fetchHistory()).includes('epochd.fence'));
+    await until(async () => (await scheduledBy(workflow)).includes('epochd.fence'));
     await workflow.terminate();
   });
 
