@@ -80,15 +80,20 @@ impl DrillArgs {
 /// Starts a thread that keeps copying the number in `file` to `value`. While the file has no
 /// number, `value` stays unchanged.
 fn follow(file: PathBuf, value: &'static AtomicI64, message: &'static str) -> std::io::Result<()> {
+    let copy = move || {
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        if let Ok(ms) = text.trim().parse()
+            && value.swap(ms, Ordering::Relaxed) != ms
+        {
+            tracing::error!(ms, "{message}");
+        }
+    };
+    // A command may read the clock before the thread has begun.
+    copy();
     let poll = move || {
         loop {
-            let text = std::fs::read_to_string(&file).unwrap_or_default();
-            if let Ok(ms) = text.trim().parse()
-                && value.swap(ms, Ordering::Relaxed) != ms
-            {
-                tracing::error!(ms, "{message}");
-            }
             std::thread::sleep(POLL_INTERVAL);
+            copy();
         }
     };
     std::thread::Builder::new()

@@ -60,6 +60,10 @@ async fn across_restore(
         "the old epoch is {}, and the new one {}",
         old.epoch, new.epoch
     );
+    if reply.is_accepted && new.epoch >= old.epoch {
+        let why = format!("{epochs}, so a resource that ignores the incarnation would pass too");
+        return Err(Miss::Untested(why));
+    }
     if !reply.is_accepted {
         let seen = format!("{epochs}; {}", refusal_of(&new, &reply));
         return Err(examiner.blame_refusal(Mistake::IncarnationIgnored, seen));
