@@ -38,7 +38,7 @@ jobs:
       - name: Package the Rust libraries
         if: matrix.runner == 'ubuntu-24.04'
         run: |
-          cargo package --locked -p epoch-clock -p epoch-core -p epoch-proto -p epoch-resolver -p epoch-client -p epoch-lab -p epoch-guard
+          cargo package --locked -p epoch-core -p epoch-proto -p epoch-os -p epoch-client -p epoch-lab -p epoch-guard
           cp target/package/*.crate dist
       - uses: actions/upload-artifact@v5
         with:

@@ -8,4 +8,4 @@ packages=$(mktemp -d)
 trap 'rm -rf "$packages"' EXIT
 # epoch-lab is packaged too, because it is an optional dependency of epoch-guard.
 cargo package --locked --allow-dirty --target-dir "$packages" --config profile.dev.debug=false \
-    -p epoch-clock -p epoch-core -p epoch-proto -p epoch-resolver -p epoch-client -p epoch-lab -p epoch-guard
+    -p epoch-core -p epoch-proto -p epoch-os -p epoch-client -p epoch-lab -p epoch-guard

@@ -96,7 +96,7 @@ pub fn in_checkout(program: &str) -> Command {
 /// `ROLLING_UPGRADE_COMMIT` in `scripts/lib/common.sh`.
 pub fn last_release() -> Result<PathBuf> {
     let path = env::var_os("EPOCHD_RELEASE_BIN");
-    let advice = "EPOCHD_RELEASE_BIN is not set: run scripts/test slow";
+    let advice = "EPOCHD_RELEASE_BIN is not set: run scripts/test long";
     Ok(path.context(advice)?.into())
 }
 

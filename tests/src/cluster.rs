@@ -11,7 +11,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use epoch_launcher::LocalCluster;
+use epochctl_drill::launcher::LocalCluster;
 
 pub use self::process::LeaderChange;
 use crate::command_line::{ProcessOutput, run_epochctl};

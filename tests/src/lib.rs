@@ -6,7 +6,7 @@
 //!
 //! | subject | files |
 //! | --- | --- |
-//! | Servers | A cluster (`cluster.rs`, `cluster/`) and PostgreSQL (`postgres.rs`), which `epoch-launcher` starts. A git remote (`git_server.rs`) and S3 (`s3.rs`). |
+//! | Servers | A cluster (`cluster.rs`, `cluster/`) and PostgreSQL (`postgres.rs`), which the drills' launcher starts. A git remote (`git_server.rs`) and S3 (`s3.rs`). |
 //! | Programs | Finding them (`binaries.rs`), running them (`command_line.rs`), `epochctl` with a cluster (`shell.rs`), and an output that nobody reads (`pipe.rs`). |
 //! | The JSON API | A client of one node (`json_client.rs`), its answers' fields (`json.rs`), and grants in one step (`grants.rs`). |
 //! | gRPC and TLS without the client library | `caller.rs`, `raw_grpc.rs`, `raw_batch.rs`, `raw_watch.rs`, `keepalive_stream.rs` and `tls.rs` |
@@ -27,7 +27,6 @@ pub mod grants;
 mod json;
 pub mod json_client;
 pub mod keepalive_stream;
-#[cfg(feature = "load")]
 pub mod load;
 pub mod pipe;
 pub mod postgres;
@@ -43,8 +42,8 @@ pub mod shell;
 pub mod tls;
 pub mod waiter;
 
-pub use epoch_clock as clock;
-pub use epoch_launcher::{eventually, folder, ports, procfs, proxy, wait};
+pub use epoch_os::clock;
+pub use epochctl_drill::launcher::{eventually, folder, ports, procfs, proxy, wait};
 
 /// Returns the hash under which a cluster stores a bearer token.
 pub fn token_hash(token: &str) -> String {

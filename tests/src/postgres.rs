@@ -6,9 +6,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use epoch_guard::postgres::{Schema, VERSION, install_sql};
-pub use epoch_launcher::postgres::program;
-use epoch_launcher::postgres::{Data, LOOPBACK, LocalPgBouncer, LocalPostgres, PostgresOptions};
-use epoch_launcher::stdout_of;
+pub use epochctl_drill::launcher::postgres::program;
+use epochctl_drill::launcher::postgres::{
+    Data, LOOPBACK, LocalPgBouncer, LocalPostgres, PostgresOptions,
+};
+use epochctl_drill::launcher::stdout_of;
 use tempfile::NamedTempFile;
 use tokio::process::Command;
 

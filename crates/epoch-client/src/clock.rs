@@ -22,14 +22,14 @@ impl Clock {
     pub(crate) fn now_ms(&self) -> u64 {
         self.0
             .as_ref()
-            .map_or_else(epoch_clock::boot_ms, |read_ms| read_ms())
+            .map_or_else(epoch_os::clock::boot_ms, |read_ms| read_ms())
     }
 
     /// Microseconds since 1970. A test's clock counts them from its own start.
     pub(crate) fn wall_us(&self) -> u64 {
         match &self.0 {
             Some(read_ms) => read_ms().saturating_mul(1_000),
-            None => u64::try_from(epoch_clock::wall().as_micros()).unwrap_or(0),
+            None => u64::try_from(epoch_os::clock::wall().as_micros()).unwrap_or(0),
         }
     }
 

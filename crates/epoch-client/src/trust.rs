@@ -74,12 +74,12 @@ impl SharedFollower {
     /// as [`TrustFollower::verify`] would wait.
     fn is_current(&self) -> bool {
         if let Some(limit) = self.schedule.behind() {
-            let deadline = epoch_clock::boot() + limit;
+            let deadline = epoch_os::clock::boot() + limit;
             loop {
                 std::thread::sleep(BLOCKED_POLL);
                 match self.schedule.behind() {
                     None => break,
-                    Some(_) if epoch_clock::boot() > deadline => return false,
+                    Some(_) if epoch_os::clock::boot() > deadline => return false,
                     Some(_) => {}
                 }
             }

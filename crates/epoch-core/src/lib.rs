@@ -214,7 +214,8 @@ pub use signed_bundle::SignedBundle;
 pub use statement::{MAX_FUTURE_S_MAX, Statement, StatementError, StatementKind};
 pub use task::TaskAttempt;
 pub use text::{
-    EncodingError, error_chain, looks_secret, path_unless_secret, to_utf8, trimmed, without_bom,
+    EncodingError, NotText, decode_text, decode_text_lossy, error_chain, looks_secret,
+    path_unless_secret, to_utf8, trimmed, without_bom,
 };
 pub use thumbprint::{HOLDER_JWK_BYTES_MAX, HolderJwkError, Thumbprint};
 pub use trust::{StoredTrustError, TRUST_BYTES_MAX, Trust};

@@ -11,6 +11,30 @@ pub fn without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
+/// Reads `bytes` as UTF-8, or as UTF-16 if they begin with its byte-order mark, as the files of
+/// Windows PowerShell do. The result has no byte-order mark.
+///
+/// # Errors
+/// The bytes are not valid in that encoding.
+pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
+    match encoding_rs::UTF_8.decode(bytes) {
+        (text, _, false) => Ok(text),
+        (_, encoding, true) => Err(NotText(encoding.name())),
+    }
+}
+
+/// Like [`decode_text`], but replaces invalid bytes. This is for formats such as PEM, whose comments
+/// may have any encoding, and whose parser refuses a replaced byte anywhere else.
+#[must_use]
+pub fn decode_text_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    encoding_rs::UTF_8.decode(bytes).0
+}
+
+/// Bytes that are not valid in the encoding that they claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("it is not valid {0} text; save it as UTF-8")]
+pub struct NotText(&'static str);
+
 /// Why a text file cannot be converted to UTF-8.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it is {0} text; save it as UTF-8")]

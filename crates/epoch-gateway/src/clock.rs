@@ -8,7 +8,7 @@ pub(crate) fn uptime() -> Duration {
     if let Some(simulated) = simulated::now() {
         return simulated;
     }
-    epoch_clock::boot()
+    epoch_os::clock::boot()
 }
 
 #[cfg(all(test, feature = "planted-bugs"))]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use epoch_client::v1::GetRequest;
 use epoch_client::{Client, TrustFollower, TrustSettings};
-use epoch_clock::unix_ms;
 use epoch_core::{Certificate, Epoch, Pins, Reason, Scope, SignedBundle, VerifyError};
+use epoch_os::clock::unix_ms;
 use futures::future::BoxFuture;
 
 use crate::settings::{Settings, WrongSettings};

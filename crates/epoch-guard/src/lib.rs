@@ -105,7 +105,7 @@ pub mod sqlite;
 #[doc(hidden)]
 pub mod sqlite_format;
 
-/// Whether this is a test build. The git guard in `epochctl-git` reads this constant, because that
+/// Whether this is a test build. The git guard in `epochctl` reads this constant, because that
 /// crate has no feature `planted-bugs` of its own.
 #[doc(hidden)]
 pub const HAS_PLANTED_BUGS: bool = cfg!(feature = "planted-bugs");

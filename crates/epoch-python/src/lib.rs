@@ -83,7 +83,7 @@ fn parse_duration(name: &str, text: &str) -> Result<f64, ErrorDetail> {
 /// Reads the clock of leases, in seconds. It runs during suspend, and all processes share it.
 #[pyfunction]
 fn lease_clock() -> f64 {
-    epoch_clock::boot().as_secs_f64()
+    epoch_os::clock::boot().as_secs_f64()
 }
 
 /// Returns the HTTP status of a reason, or `None` if the reason is unknown.

@@ -136,7 +136,7 @@ fn unpinned_verifier(
     });
     adopt_statements(&mut trust, statements);
     // Only a pinned verifier applies a statement of the root key, and stops when that expires.
-    if trust.max_future_ms(epoch_clock::unix_ms()).is_some() {
+    if trust.max_future_ms(epoch_os::clock::unix_ms()).is_some() {
         trust.adopt(chain)?;
         return Ok(Verifier::pinned(trust));
     }
@@ -148,6 +148,6 @@ fn adopt_statements(trust: &mut Trust, statements: &[String]) {
     for statement in statements {
         // Skip a statement that is refused. A statement that has expired, or that concerns only the
         // cluster, does not affect which certificates are valid.
-        drop(trust.adopt_statement(statement, epoch_clock::unix_ms()));
+        drop(trust.adopt_statement(statement, epoch_os::clock::unix_ms()));
     }
 }

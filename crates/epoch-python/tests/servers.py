@@ -1,6 +1,6 @@
 """PostgreSQL servers of a test's own, which it can stop, copy and promote.
 
-Each server runs under `launch-postgres` of epoch-launcher, whose `--help` lists the commands.
+Each server runs under `launch-postgres`, whose `--help` lists the commands.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
-use epoch_launcher::wait;
+use epochctl_drill::launcher::wait;
 use tokio::task::JoinSet;
 
 use crate::scopes;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use epoch_launcher::{procfs, wait};
+use epochctl_drill::launcher::{procfs, wait};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -189,11 +189,11 @@ impl Load {
         let before = gauges.read()?;
         self.meter.latencies_us.lock().reset();
         self.meter.grants_us.lock().reset();
-        let began = epoch_clock::boot();
+        let began = epoch_os::clock::boot();
         let passed = async {
             tokio::time::sleep(duration).await;
             while self.meter.operations() < operations
-                && epoch_clock::since(began) < duration * STRETCH_MAX
+                && epoch_os::clock::since(began) < duration * STRETCH_MAX
             {
                 tokio::time::sleep(COUNT_INTERVAL).await;
             }
@@ -214,7 +214,7 @@ impl Load {
         }
         let latencies_us = self.meter.latencies_us.lock().clone();
         let grant_p50_us = self.meter.grants_us.lock().value_at_quantile(0.5);
-        let elapsed = epoch_clock::since(began);
+        let elapsed = epoch_os::clock::since(began);
         let after = gauges.read()?;
         let operations = latencies_us.len() as f64;
         let quantile_ms = |quantile| latencies_us.value_at_quantile(quantile) as f64 / 1e3;

@@ -90,10 +90,10 @@ impl FlushProbe {
 
     /// The time to overwrite 4 KiB and `fdatasync` it.
     pub(crate) fn time(&self) -> Result<Duration> {
-        let began = epoch_clock::boot();
+        let began = epoch_os::clock::boot();
         self.0.write_all_at(&Self::BLOCK, 0)?;
         self.0.sync_data()?;
-        Ok(epoch_clock::since(began))
+        Ok(epoch_os::clock::since(began))
     }
 }
 

@@ -137,7 +137,7 @@ impl Packages {
     fn describe(&self, language: Language, data: &Path) -> Result<String> {
         let (mut command, _folder) = self.command(language, data)?;
         command.arg(json!({ "task": "describe" }).to_string());
-        let printed = epoch_launcher::stdout_of(&mut command)?;
+        let printed = epochctl_drill::launcher::stdout_of(&mut command)?;
         Ok(String::from_utf8_lossy(&printed).trim().to_owned())
     }
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use epoch_launcher::wait;
+use epochctl_drill::launcher::wait;
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -23,7 +23,7 @@ pub(crate) struct Probe<S: System> {
     pace: Interval,
     /// The calls in flight. Each returns the time when it began and the time when it was granted.
     calls: JoinSet<Result<[Duration; 2]>>,
-    /// When each grant arrived, by [`epoch_clock::boot`].
+    /// When each grant arrived, by [`epoch_os::clock::boot`].
     grants: Vec<Duration>,
 }
 
@@ -63,9 +63,9 @@ impl<S: System> Probe<S> {
         let client = self.client.clone();
         let session = self.session.clone();
         self.calls.spawn(async move {
-            let began = epoch_clock::boot();
+            let began = epoch_os::clock::boot();
             client.acquire(&session, scopes::fresh()).await?;
-            Ok([began, epoch_clock::boot()])
+            Ok([began, epoch_os::clock::boot()])
         });
     }
 

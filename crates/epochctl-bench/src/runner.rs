@@ -79,12 +79,12 @@ fn generator(threads: usize) -> Result<Runtime> {
 }
 
 async fn run_all(settings: &Settings, report: &mut Report) {
-    let began = epoch_clock::boot();
+    let began = epoch_os::clock::boot();
     for shape in settings.chosen_shapes() {
         if let Err(error) = run_shape(shape, settings, began, report).await {
             fail(shape, "epochd", &error, settings, report);
         }
-        report.elapsed_s = epoch_clock::since(began).as_secs();
+        report.elapsed_s = epoch_os::clock::since(began).as_secs();
     }
 }
 
@@ -135,7 +135,7 @@ async fn run_shape(
     for number in 1..=repetitions {
         let announce = |system: &str| {
             let name = shape.name();
-            let elapsed_s = epoch_clock::since(began).as_secs();
+            let elapsed_s = epoch_os::clock::since(began).as_secs();
             let time = format!("{}:{:02}", elapsed_s / 60, elapsed_s % 60);
             (settings.on_step)(&format!(
                 "{time} {name} on {system}, {number} of {repetitions}"

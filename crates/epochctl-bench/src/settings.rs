@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "needs tools (shell): run scripts/test system"]
+    #[ignore = "needs tools (shell): run scripts/test all"]
     fn slow_flushes_stop_no_other_system_call() {
         let child = "(for _ in {1..1000}; do : >/dev/null; done; exec cat /proc/self/status); :";
         let launcher = slowing_flushes(Duration::from_millis(2));

@@ -308,7 +308,7 @@ impl RecordedSession {
         let verified = self
             .caller
             .trust
-            .verify(&grant.certificate, epoch_clock::unix_ms())
+            .verify(&grant.certificate, epoch_os::clock::unix_ms())
             .await;
         let answered = position(grant.position)?;
         let position = verified

@@ -18,9 +18,9 @@ mod wiped_disks;
 
 use std::time::Duration;
 
+use crate::launcher::postgres;
 use anyhow::Result;
 use epoch_lab::RESOURCE_DRILL;
-use epoch_launcher::postgres;
 use futures::future::LocalBoxFuture;
 
 pub(crate) use self::rollbacks::download_backup;

@@ -2,13 +2,14 @@
 //! the recording. The command line, its messages and the report call a recording a "history".
 //!
 //! [`DRILLS`] lists the drills, [`Drill::run`] runs one, and [`report::html`] draws the results.
-//! `epochctl drill` and the system tests are the callers. `epoch-launcher` starts the processes.
+//! `epochctl drill` and the system tests are the callers. [`launcher`] starts the processes.
 //!
 //! | subject | files |
 //! | --- | --- |
 //! | The drills | Their list (`drills.rs`) and their faults (`drills/`). |
 //! | Their common frame | The steps of a run (`runner.rs`), its state (`run.rs`), its settings (`settings.rs`), and why it did not begin (`not_run.rs`). |
 //! | The cluster | One that the drill starts and may harm (`own.rs`), or one in use (`running.rs`), which `lock.rs` gives to one drill at a time. `access.rs` connects to either. |
+//! | The processes | `launcher.rs` starts throwaway clusters, gateways and PostgreSQL servers, for the system tests too. It lists its files. |
 //! | The clients | `workers.rs` is the load generator, for the system tests too. `load.rs` runs it in a drill, and `caller.rs` makes and records each call. |
 //! | Guarded resources | `resource.rs`, with SQLite, PostgreSQL and a gateway in `resource/`. |
 //! | A user's resource | `probe.rs` is the drill `resource`, with a file for each question in `probe/`. `probe/commands.rs` runs the user's commands, `probe/instances.rs` has the runs of the service, and `probe/forgery.rs` makes certificates. |
@@ -22,6 +23,7 @@
 mod access;
 mod caller;
 mod drills;
+pub mod launcher;
 mod listings;
 mod load;
 mod lock;

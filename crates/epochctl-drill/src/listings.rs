@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::launcher::wait;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, DEADLINE_DEFAULT, Endpoint, Options, Pages, v1};
 use epoch_core::{Epoch, NodeId};
 use epoch_lab::{Event, ListedGrant};
-use epoch_launcher::wait;
 
 use crate::caller::position;
 use crate::load::held;

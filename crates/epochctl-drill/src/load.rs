@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::launcher::wait;
 use anyhow::Result;
 use epoch_client::v1;
 use epoch_core::{Epoch, Reason, Scope};
 use epoch_lab::Event;
-use epoch_launcher::wait;
 use fastrand::Rng;
 use tokio::task::JoinSet;
 use tokio::time::sleep;

@@ -5,11 +5,11 @@ use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::time::Duration;
 
+use crate::launcher::proxy::Proxies;
+use crate::launcher::{LocalCluster, wait};
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_client::{Endpoint, v1};
 use epoch_lab::{Event, NodeState};
-use epoch_launcher::proxy::Proxies;
-use epoch_launcher::{LocalCluster, wait};
 use epoch_proto::v1::cluster_service_client::ClusterServiceClient;
 use epochctl_forming::KeyStore;
 use tokio::task::JoinSet;

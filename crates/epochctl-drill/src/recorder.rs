@@ -36,7 +36,7 @@ impl fmt::Display for Unexpected {
 impl Recorder {
     pub(crate) fn new(on_step: OnStep) -> Self {
         Self {
-            begun: epoch_clock::boot(),
+            begun: epoch_os::clock::boot(),
             recording: Arc::default(),
             on_step,
             failure: watch::Sender::new(None),
@@ -44,7 +44,7 @@ impl Recorder {
     }
 
     pub(crate) fn now_us(&self) -> u64 {
-        u64::try_from(epoch_clock::since(self.begun).as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(epoch_os::clock::since(self.begun).as_micros()).unwrap_or(u64::MAX)
     }
 
     pub(crate) fn record(&self, event: Event) {

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use crate::launcher::stdout_of;
 use anyhow::{Result, anyhow};
 use epoch_client::{Client, Options};
 use epoch_lab::{Event, Recording, Start, Verdict};
-use epoch_launcher::stdout_of;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::access::Access;

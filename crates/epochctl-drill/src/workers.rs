@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
+use crate::launcher::wait;
 use anyhow::{Context as _, Result};
 use epoch_core::Scope;
-use epoch_launcher::wait;
 use fastrand::Rng;
 use futures::future::try_join_all;
 use tokio::sync::watch;

@@ -193,12 +193,12 @@ impl Run<'_> {
 pub(crate) fn left_s(certificate: &Certificate) -> u64 {
     certificate
         .expires_s
-        .saturating_sub(epoch_clock::unix_ms() / 1_000)
+        .saturating_sub(epoch_os::clock::unix_ms() / 1_000)
 }
 
 /// The seconds since a certificate became valid, by this machine's clock.
 pub(crate) fn age_s(certificate: &Certificate) -> u64 {
-    (epoch_clock::unix_ms() / 1_000).saturating_sub(certificate.begins_s)
+    (epoch_os::clock::unix_ms() / 1_000).saturating_sub(certificate.begins_s)
 }
 
 /// Whether a node's certificate is to be renewed. That is well before `status` warns of its expiry,

@@ -132,7 +132,7 @@ impl Run<'_> {
                 since_s: 0,
             });
         }
-        let terms = self.goal.times.terms(epoch_clock::unix_ms() / 1_000);
+        let terms = self.goal.times.terms(epoch_os::clock::unix_ms() / 1_000);
         let nodes = || formation.nodes.iter();
         let founding = Founding {
             nodes: nodes()

@@ -39,7 +39,7 @@ impl Sighting {
     /// Refuses if the node's clock and this machine's disagree. Call it before anything is issued
     /// with this machine's time.
     pub(crate) fn check_clock(&self) -> Result {
-        let now_s = epoch_clock::unix_ms() / 1_000;
+        let now_s = epoch_os::clock::unix_ms() / 1_000;
         match self.clock_s {
             Some(node_s) if node_s.abs_diff(now_s) > CLOCK_DIFFERENCE_S_MAX => {
                 let side = if now_s > node_s { "ahead of" } else { "behind" };

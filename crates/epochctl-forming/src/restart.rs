@@ -120,7 +120,7 @@ impl Restarter {
             PodState::Unready if self.is_empty(pod).await.unwrap_or(false) => return Ok(()),
             _ => {}
         }
-        rollout.check_others(pod, epoch_clock::unix_ms())?;
+        rollout.check_others(pod, epoch_os::clock::unix_ms())?;
         let status = self.leader_status(rollout).await?;
         let is_own = |node: &&v1::Node| node.client.eq_ignore_ascii_case(&pod.node.client);
         let node = status.nodes.iter().find(is_own);

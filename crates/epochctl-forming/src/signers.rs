@@ -124,7 +124,7 @@ impl Run<'_> {
         let issued_at_s = newest
             .terms()
             .issued_at_s
-            .max(epoch_clock::unix_ms() / 1_000);
+            .max(epoch_os::clock::unix_ms() / 1_000);
         let keys = change.apply(newest.keys(), issued_at_s + newest.terms().max_age_s)?;
         let bundle = root.sign_next(newest, issued_at_s, keys)?.to_text();
         client.put_bundle(v1::PutBundleRequest { bundle }).await?;
@@ -195,7 +195,7 @@ impl LiveCluster {
     /// all keys are too new to sign.
     pub(crate) async fn sole_signer(&self) -> Result<Option<SoleSigner>> {
         let keys = current_keys(&self.client).await?.keys;
-        sole_signer(&self.members, &keys, epoch_clock::unix_ms() / 1_000)
+        sole_signer(&self.members, &keys, epoch_os::clock::unix_ms() / 1_000)
     }
 }
 

@@ -4,10 +4,10 @@ mod git;
 
 use std::fmt::Display;
 
+use crate::supervisor::signals::CatchError;
 use epoch_client::{Error, ErrorKind};
 use epoch_core::{Reason, Refusal};
 use epoch_guard::document::Denied;
-use epochctl_supervisor::signals::CatchError;
 
 /// Something failed.
 const ERROR: u8 = 1;
@@ -24,7 +24,7 @@ pub(crate) const UNAVAILABLE: u8 = 6;
 /// `run`: the grant was lost while the command ran.
 pub(crate) const RUN_LOST: u8 = 124;
 /// `run`: the scope was not acquired, or `run` itself failed.
-pub(crate) const RUN_FAILED: u8 = epochctl_supervisor::watchdog::FAILED;
+pub(crate) const RUN_FAILED: u8 = crate::supervisor::watchdog::FAILED;
 /// `run`: the command cannot be executed.
 pub(crate) const RUN_CANNOT_EXECUTE: u8 = 126;
 /// `run`: there is no such command.

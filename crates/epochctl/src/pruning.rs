@@ -75,7 +75,7 @@ impl PruneArgs {
             || CliError::local("the cluster's answer is malformed", "check the endpoints");
         // The prune raises the floor only over epochs older than this time. Read the time before
         // listing the held scopes, so that a grant made after the listing has an epoch above the floor.
-        let now_s = epoch_clock::unix_ms() / 1_000;
+        let now_s = epoch_os::clock::unix_ms() / 1_000;
         let chain = SuppliedChain::fetch(&client, 0).await.map_err(unknown)?;
         let terms = chain.bundles.last().ok_or_else(malformed)?.bundle().terms();
         let request = v1::ListRequest {

@@ -80,7 +80,7 @@ impl Issued {
             cluster: newest.terms().cluster,
             ceiling: FenceHeight {
                 incarnation: newest.terms().incarnation,
-                epoch: epoch_bound(now_ms.unwrap_or_else(|_| epoch_clock::unix_ms()))?,
+                epoch: epoch_bound(now_ms.unwrap_or_else(|_| epoch_os::clock::unix_ms()))?,
             },
             chain,
         })
@@ -221,7 +221,7 @@ async fn replace(
         ..v1::RevokeRequest::default()
     };
     let token = client.revoke(request).await?.certificate;
-    let now_ms = epoch_clock::unix_ms();
+    let now_ms = epoch_os::clock::unix_ms();
     let trust = chain.trust_at(&chain.pins_or_own(None)?, now_ms)?;
     let verified = Verifier::pinned(trust).verify(&token, now_ms);
     let certificate = verified.map_err(Refusal::from)?;

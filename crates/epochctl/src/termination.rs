@@ -1,6 +1,6 @@
 //! Cleans up when a signal ends a command that has no signal handling of its own.
 
-use epochctl_supervisor::signals::CaughtSignals;
+use crate::supervisor::signals::CaughtSignals;
 
 use crate::exit::CliResult;
 

@@ -16,7 +16,7 @@ use crate::output::{or_dash, remark};
 /// epoch.
 pub(crate) fn granted(epoch: Option<u64>) -> String {
     let epoch = epoch.and_then(|epoch| Epoch::new(epoch).ok());
-    or_dash(&epoch.map(|epoch| moment(epoch_time::ms_of(epoch.get()), epoch_clock::unix_ms())))
+    or_dash(&epoch.map(|epoch| moment(epoch_time::ms_of(epoch.get()), epoch_os::clock::unix_ms())))
 }
 
 /// Converts a duration for the API, which requires whole milliseconds. It rounds up.

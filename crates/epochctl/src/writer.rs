@@ -119,7 +119,9 @@ impl WriterArgs {
         token: &str,
     ) -> CliResult<(Certificate, SuppliedChain)> {
         let verify_under = |chain: SuppliedChain| {
-            let verified = self.verifier(&chain)?.verify(token, epoch_clock::unix_ms());
+            let verified = self
+                .verifier(&chain)?
+                .verify(token, epoch_os::clock::unix_ms());
             Ok((verified.map_err(Refusal::from)?, chain))
         };
         if let Some(file) = &self.bundle {
@@ -128,7 +130,9 @@ impl WriterArgs {
         if let Some(file) = run_file("EPOCH_BUNDLE_FILE") {
             for _ in (0..BUNDLE_POLLS).take_while(|_| file.exists()) {
                 if let Ok(chain) = SuppliedChain::read(&file.to_string_lossy()) {
-                    let verified = self.verifier(&chain)?.verify(token, epoch_clock::unix_ms());
+                    let verified = self
+                        .verifier(&chain)?
+                        .verify(token, epoch_os::clock::unix_ms());
                     if !verified.as_ref().is_err_and(VerifyError::needs_newer_keys) {
                         return Ok((verified.map_err(Refusal::from)?, chain));
                     }
@@ -159,7 +163,7 @@ impl WriterArgs {
     /// Builds the verifier. Without `--pin`, it trusts the root key that the chain itself names.
     fn verifier(&self, chain: &SuppliedChain) -> CliResult<Verifier> {
         let pins = chain.pins_or_own(self.pin.clone())?;
-        let verifier = Verifier::pinned(chain.trust_at(&pins, epoch_clock::unix_ms())?);
+        let verifier = Verifier::pinned(chain.trust_at(&pins, epoch_os::clock::unix_ms())?);
         Ok(match (&self.audience, &self.pin) {
             (Some(audience), _) => verifier.with_audience(audience),
             (None, Some(_)) => verifier,

@@ -28,6 +28,7 @@
 //! | | `handlers/addresses.rs` | Changing a member's addresses. |
 //! | | `handlers/permissions.rs`, `handlers/identity.rs`, `handlers/lockout.rs` | Permissions, tokens and limits; rules for outside JWTs; refusing to lock everyone out. |
 //! | | `handlers/trust.rs` | Trust bundles, signing keys and statements. |
+//! | The web page | `ui.rs`, `ui/` | The page `/ui` for operators. `ui.rs` lists its files. |
 //! | Callers | `auth/credential.rs`, `auth/login.rs`, `auth/needs.rs`, `auth/access.rs` | A token or certificate; its principal; what a call requires; the permission check. |
 //! | Transport | `transport/dispatch.rs`, `transport/routers.rs`, `transport/call.rs` | What each of the three listeners serves; their HTTP routers; the types of a call. |
 //! | | `transport/origin.rs` | Refusing what a browser sends for another site's page. |
@@ -57,6 +58,7 @@ mod openapi;
 mod planted;
 mod rpcs;
 mod transport;
+pub mod ui;
 
 pub use self::auth::access::AccessTarget;
 pub use self::auth::credential::Credential;

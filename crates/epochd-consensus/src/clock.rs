@@ -1,12 +1,12 @@
 //! The node's boot clock and wall clock.
 //!
 //! Invariant: consensus reads both clocks only through this module. The simulation replaces them
-//! here, and a drill shifts the wall clock here. Code that called `epoch_clock` directly would
+//! here, and a drill shifts the wall clock here. Code that called `epoch_os::clock` directly would
 //! escape both.
 
 use std::time::Duration;
 
-pub use epoch_clock::ms;
+pub use epoch_os::clock::ms;
 use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
 
 use crate::{drills, os};
@@ -30,12 +30,12 @@ pub(crate) fn read_both() -> Reading {
 /// Time since boot, including suspend. Leases use this clock, because `Instant` stops during
 /// suspend, so a lease measured by it would last longer than its holder believes.
 pub fn boot() -> Duration {
-    os::simulated().map_or_else(epoch_clock::boot, |machine| machine.boot)
+    os::simulated().map_or_else(epoch_os::clock::boot, |machine| machine.boot)
 }
 
 /// Time since 1970; zero for a clock set before it.
 pub fn wall() -> Duration {
-    let real = || drills::shift_wall_clock(epoch_clock::kernel_wall());
+    let real = || drills::shift_wall_clock(epoch_os::clock::kernel_wall());
     os::simulated().map_or_else(real, |machine| machine.wall)
 }
 

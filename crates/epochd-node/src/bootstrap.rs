@@ -84,11 +84,11 @@ mod token_hash {
     use serde::{Deserialize as _, Deserializer, Serializer};
 
     pub(super) fn serialize<S: Serializer>(hash: &TokenHash, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&epochd_login::token_hash::encode_hash(hash))
+        to.serialize_str(&crate::login::token_hash::encode_hash(hash))
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<TokenHash, D::Error> {
-        epochd_login::token_hash::decode_hash(String::deserialize(from)?)
+        crate::login::token_hash::decode_hash(String::deserialize(from)?)
             .ok_or_else(|| D::Error::custom("the operator's token is not a SHA-256 in base64url"))
     }
 }

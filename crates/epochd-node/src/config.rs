@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::login::fetch::IssuerCredentials;
 use epochd_consensus::Storage;
 use epochd_consensus::timing::Timing;
-use epochd_login::fetch::IssuerCredentials;
 use epochd_machine::TaskRetention;
 use epochd_store::history::Bounds;
 use reqwest::Url;

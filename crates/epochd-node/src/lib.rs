@@ -18,6 +18,7 @@
 //! | | `signing/trust.rs`, `signing/signers.rs` | Renewing the trust bundle; which of its keys are lost. |
 //! | History | `history/` | Pruning and checking it, fetching it from peers, signing its root, witnesses, and what rollbacks erased. `history.rs` lists its files. |
 //! | Access | `access/gate.rs`, `access/denials.rs` | No write after its credential's removal; the latest denied calls. |
+//! | | `login/` | Bearer tokens, and the JWTs of outside issuers. `login.rs` lists its files. |
 //! | | `access/rate_limits.rs`, `access/quotas.rs` | Request rates; how many streams a node serves. |
 //! | | `access/issuer_keys.rs`, `access/key_fetches.rs` | When the leader fetches the keys of JWT issuers; how its fetches went. |
 //! | Operation | `monitoring/status.rs`, `monitoring/readiness.rs`, `monitoring/clock_status.rs` | The node's view of the cluster; the readiness check; the state of the clocks. |
@@ -53,6 +54,7 @@ mod history;
 mod host;
 mod leader;
 mod leases;
+pub mod login;
 pub mod monitoring;
 mod moves;
 mod node;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::login::{WorkloadToken, WorkloadTokens};
 use epoch_core::NodeId;
 use epoch_proto::raft::vouch_service_client::VouchServiceClient;
 use epoch_proto::raft::{NoteRequest, NoteResponse};
 use epochd_consensus::{CommitError, Consensus, PeerStreams, SharedState, Traffic, clock};
-use epochd_login::{WorkloadToken, WorkloadTokens};
 use epochd_machine::{Batch, Command, ForeignLeadership, Leadership, Outcome, SessionKey};
 use epochd_net::tls::PeerTls;
 use epochd_store::FolderLock;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use crate::login::WorkloadTokens;
 use anyhow::Context as _;
 use epochd_consensus::{Config, Consensus, PeerStreams, Tasks};
-use epochd_login::WorkloadTokens;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, watch};

@@ -8,12 +8,12 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::offline::ROOT_KEY_FILE;
+use crate::offline::init::FirstPorts;
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 use epoch_core::RootKey;
 use epochd_net::connections::FileBudget;
-use epochd_offline::ROOT_KEY_FILE;
-use epochd_offline::init::FirstPorts;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -80,7 +80,7 @@ impl DevArgs {
     /// # Errors
     /// Fails if the folder cannot be made.
     pub fn use_temporary_folder(&mut self) -> io::Result<Option<TempDir>> {
-        let make = || epochd_offline::private_folder_in(&std::env::temp_dir());
+        let make = || crate::offline::private_folder_in(&std::env::temp_dir());
         let temporary = self.ephemeral.then(make).transpose()?;
         if let Some(folder) = &temporary {
             self.data_dir = folder.path().to_owned();

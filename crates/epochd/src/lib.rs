@@ -8,6 +8,7 @@
 //! | `listeners.rs`, `listeners/` | Which addresses they use, and binding them. |
 //! | `enrolment.rs`, `enrolment/` | A node with a ticket: waiting for a cluster, and answering `epochctl cluster form`. |
 //! | `dev.rs`, `dev/` | A cluster in one process; its ports; the test fixtures' requests on standard input. |
+//! | `offline.rs`, `offline/` | The commands that work on a data folder: `init`, `join`, `restore`, `backup` and `inspect`. |
 //! | `log.rs`, `log/` | The log, which never waits for its reader. |
 //! | `fatal.rs` | Ending the process when continuing would break a promise. |
 //! | `platform.rs`, `platform/` | What differs between Linux and macOS; noticing a virtual machine's rollback. |
@@ -19,14 +20,11 @@
 //!
 //! | Crate | Holds |
 //! | --- | --- |
-//! | [`epochd_ui`] | The page for operators. |
-//! | [`epochd_api`] | The RPCs, over gRPC and JSON. |
-//! | [`epochd_offline`] | `init`, `join`, `restore`, `backup` and `inspect`. |
-//! | [`epochd_node`] | What a node does on top of consensus: batching, leases, signing, the history, metrics. |
-//! | [`epochd_login`] | Bearer tokens, and the JWTs of outside issuers. |
+//! | [`epochd_api`] | The RPCs, over gRPC and JSON, and the page for operators. |
+//! | [`epochd_node`] | What a node does on top of consensus: batching, leases, signing, logins, the history, metrics. |
 //! | [`epochd_net`] | TLS, connections and their limits. |
 //!
-//! The crate `epochd-simulation` tests whole clusters from a seed.
+//! `tests/simulation` tests whole clusters from a seed.
 
 pub mod dev;
 pub mod drills;
@@ -34,6 +32,7 @@ pub mod enrolment;
 pub mod fatal;
 pub mod listeners;
 pub mod log;
+pub mod offline;
 pub mod platform;
 pub mod server;
 pub mod settings;

@@ -138,7 +138,7 @@ impl Server {
             Http2Limits::CLIENT,
             move |client, request| clients.clone().respond_to(Some(client), request),
         );
-        let page = epochd_ui::router(server.node.id, !tls.is_plaintext(), server.stop.clone());
+        let page = epochd_api::ui::router(server.node.id, !tls.is_plaintext(), server.stop.clone());
         let operators = AdminService::new(&server.node, page);
         server.serve(
             Connections::new(metrics.admin_connections.clone(), files.admin),

@@ -18,9 +18,9 @@ pub use self::error::SettingsError;
 pub(crate) use self::history::HistoryArgs;
 pub(crate) use self::tasks::TaskArgs;
 pub use self::ticket::TicketSource;
-use epochd_login::fetch::IssuerCredentials;
 use epochd_machine::TaskRetention;
 use epochd_net::tls::TlsFiles;
+use epochd_node::login::fetch::IssuerCredentials;
 use epochd_node::monitoring::traces::Collector;
 use epochd_node::{BackupSettings, HistorySettings, NodeConfig};
 

@@ -5,7 +5,7 @@ set -euo pipefail
 
 PATH=$EPOCHD_POSTGRES_BIN:$PATH
 if [[ -z ${LAUNCH_POSTGRES_BIN:-} ]]; then
-    cargo build --locked --package epoch-launcher --bin launch-postgres
+    cargo build --locked --package epoch-tests --bin launch-postgres
     LAUNCH_POSTGRES_BIN=$CARGO_TARGET_DIR/debug/launch-postgres
 fi
 work=$(mktemp -d)

@@ -47,7 +47,7 @@ pub const TARGETS: [(&str, FuzzTarget); 33] = [
     ("fence_text", stored::fence_text),
     ("gateway", epoch_gateway::fuzz::parse),
     ("git_fence", |input| {
-        str::from_utf8(input).is_ok_and(epochctl_git::fuzz_fence)
+        str::from_utf8(input).is_ok_and(epochctl::fuzz_fence)
     }),
     ("grant_handle", stored::grant_handle),
     ("grpc", requests::grpc),
@@ -57,7 +57,7 @@ pub const TARGETS: [(&str, FuzzTarget); 33] = [
     ("history_segment", history::segment),
     ("http", requests::http),
     ("identity", |input| {
-        str::from_utf8(input).is_ok_and(epochd_login::fuzz_identity)
+        str::from_utf8(input).is_ok_and(epochd_node::login::fuzz_identity)
     }),
     ("join_token", stored::join_token),
     ("key_offer", signed::key_offer),

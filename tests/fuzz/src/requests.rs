@@ -6,9 +6,9 @@ use std::sync::LazyLock;
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode, header};
 use bytes::{BufMut as _, BytesMut};
+use epochd::offline::init::{FirstPorts, InitOptions, create_cluster, on_one_host};
 use epochd::server::{ClientService, Server};
 use epochd::settings::{NodeArgs, Settings, Storage, Timing};
-use epochd_offline::init::{FirstPorts, InitOptions, create_cluster, on_one_host};
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::runtime::{Builder, Runtime};
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use epoch_launcher::{LocalCluster, stdout_of};
+use epochctl_drill::launcher::{LocalCluster, stdout_of};
 use serde_json::Value;
 
 use super::{Cluster, ClusterNode, number, text};

@@ -2,7 +2,7 @@
 //! tool behind `epoch-gateway`.
 
 use anyhow::{Result, ensure};
-use epoch_launcher::gateway::LocalGateway;
+use epochctl_drill::launcher::gateway::LocalGateway;
 
 use super::{agent_command, mail_tool, narrate};
 use crate::agent::{Agent, EXIT_SUPERSEDED};

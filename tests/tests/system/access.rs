@@ -98,7 +98,7 @@ impl Tenants {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_session_learns_nothing_about_another_tenants_scopes() -> Result<()> {
     let mut tenants = Tenants::start(1).await?;
     let neighbour = tenants.client(1, "neighbour")?;
@@ -136,7 +136,7 @@ async fn acquire_until_denied(client: JsonClient, session: String, worker: u64) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_permission_revoked_under_load_ends_at_the_same_entry_on_every_node() -> Result<()> {
     let mut tenants = Tenants::start(3).await?;
     let (operator, owner) = (tenants.client(1, "ops")?, tenants.client(1, "owner")?);
@@ -166,7 +166,7 @@ async fn a_permission_revoked_under_load_ends_at_the_same_entry_on_every_node() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_tenants_revokes_push_no_operators_action_out_of_the_audit_log() -> Result<()> {
     let mut tenants = Tenants::start(1).await?;
     let (operator, tenant) = (tenants.client(1, "ops")?, &tenants.client(1, "neighbour")?);
@@ -204,7 +204,7 @@ async fn a_tenants_revokes_push_no_operators_action_out_of_the_audit_log() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_removal_whose_operator_hangs_up_still_ends_the_tokens_calls() -> Result<()> {
     let mut tenants = Tenants::start(1).await?;
     let spare = tenants.add_spare_token("owner").await?;

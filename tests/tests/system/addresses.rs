@@ -3,12 +3,12 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use epoch_launcher::LocalCluster;
 use epoch_tests::binaries::{binary, last_release};
 use epoch_tests::cluster::{Cluster, array};
 use epoch_tests::command_line::{ProcessOutput, epochd, run};
 use epoch_tests::ports::Ports;
 use epoch_tests::{eventually, grants, wait};
+use epochctl_drill::launcher::LocalCluster;
 use serde_json::{Value, json};
 
 type Addresses = [String; 3];
@@ -89,7 +89,7 @@ async fn status(cluster: &Cluster, id: u64) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_typo_costs_no_quorum_and_is_undone_before_or_after_the_restart() -> Result<()> {
     let (mut cluster, ports) = (Cluster::start().await?, Ports::claim()?);
     let [leader, other, _] = cluster.roles().await?;
@@ -128,7 +128,7 @@ async fn a_typo_costs_no_quorum_and_is_undone_before_or_after_the_restart() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_stored_cluster_of_format_3_moves_as_a_whole_and_loses_nothing() -> Result<()> {
     let (mut cluster, ports) = (Cluster::stored("format-3")?, Ports::claim()?);
     let stored = cluster.inspect(1, &[])?;
@@ -151,7 +151,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn two_nodes_swap_addresses_and_a_backup_has_the_new_ones() -> Result<()> {
         let mut cluster = Cluster::start().await?;
         let swap = [(1, cluster.addresses(2)?), (2, cluster.addresses(1)?)];
@@ -180,7 +180,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn an_old_or_missing_file_moves_nothing_back() -> Result<()> {
         for count in [1, 3] {
             let mut cluster = Cluster::init_nodes(count, &[])?;
@@ -209,7 +209,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_node_that_was_down_finds_the_others_and_later_fetches_their_snapshot() -> Result<()>
     {
         let (mut cluster, ports) = (Cluster::start().await?, Ports::claim()?);
@@ -237,7 +237,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn bad_input_is_refused_by_name_and_changes_nothing() -> Result<()> {
         let mut cluster = Cluster::init_nodes(2, &[])?.started().await?;
         update_is_refused(&cluster, 1, &cluster.free_addresses()?, "epochd move").await?;
@@ -269,7 +269,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn a_member_moves_beside_nodes_of_the_last_release() -> Result<()> {
         let mut cluster = Cluster::of(LocalCluster::init(&last_release()?, 3, &[])?)?
             .started()

@@ -103,7 +103,7 @@ fn leaderless_spans(cluster: &Cluster, mut ended_ms: Vec<u64>) -> Result<Vec<(u6
 
 /// The leader changes every second or two, until the last dead session has expired.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn dead_sessions_expire_within_two_ttls_however_often_the_leader_changes() -> Result<()> {
     use LeaderChange::{Kill, Terminate, Transfer};
     let dead = setting("EPOCH_DEAD_HOLDERS", 2)?;

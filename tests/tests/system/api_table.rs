@@ -120,7 +120,7 @@ fn calls() -> Result<BTreeMap<String, [BTreeSet<String>; 2]>> {
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn every_call_of_the_proto_has_its_row_with_every_field() -> Result<()> {
     let (calls, rows) = (calls()?, rows()?);
     let named: Vec<_> = rows.iter().map(|row| row.call.clone()).collect();
@@ -137,7 +137,7 @@ fn every_call_of_the_proto_has_its_row_with_every_field() -> Result<()> {
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn every_reason_is_in_the_document() {
     let missing = Reason::ALL
         .iter()
@@ -161,7 +161,7 @@ async fn knows_field(client: &JsonClient, row: &ApiRow, name: &str) -> Result<bo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_node_has_exactly_the_routes_methods_and_fields_of_the_table() -> Result<()> {
     const SOURCE: &str = include_str!("../../../crates/epochd-api/src/rpcs.rs");
     let routes = SOURCE.split('"').skip(1).step_by(2);

@@ -60,7 +60,7 @@ async fn roll_back_all_disks(cluster: &mut Cluster) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_stored_archive_verifies_offline_and_not_with_one_changed_event() -> Result<()> {
     let verify =
         async |file: &str| run_offline(["history", "verify", file, "--pin", SAMPLE_PIN]).await;
@@ -76,7 +76,7 @@ async fn the_stored_archive_verifies_offline_and_not_with_one_changed_event() ->
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_undeclared_rollback_of_all_disks_shows_as_a_shortened_log_and_then_a_fork() -> Result<()>
 {
     let cluster = &mut Cluster::start().await?;
@@ -100,7 +100,7 @@ async fn an_undeclared_rollback_of_all_disks_shows_as_a_shortened_log_and_then_a
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn archives_continue_over_a_key_rotation_and_a_restore() -> Result<()> {
     let old = &mut Cluster::init_as(&["--key-max-age", "1s"])?
         .started()
@@ -157,7 +157,7 @@ async fn archives_continue_over_a_key_rotation_and_a_restore() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn two_holders_on_both_sides_of_a_restore_fail_the_audit() -> Result<()> {
     let old = &mut Cluster::start().await?;
     export(old, "begun").await?;

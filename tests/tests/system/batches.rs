@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use epoch_client::{Client, Options};
-use epoch_launcher::proxy::{Pass, Proxies};
 use epoch_proto::v1::{self, BatchedCall};
 use epoch_tests::cluster::{Cluster, number, text};
 use epoch_tests::{eventually, raw_batch, scale, wait, waiter};
+use epochctl_drill::launcher::proxy::{Pass, Proxies};
 use futures::future::try_join_all;
 
 pub(crate) const BATCHED: &str = "epochd_batched_calls_total";
@@ -49,7 +49,7 @@ pub(crate) async fn burst(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_stream_that_breaks_with_1000_calls_in_flight_loses_and_doubles_none() -> Result<()> {
     const CALLS: u64 = 1_010;
     let mut cluster = Cluster::init()?;
@@ -96,7 +96,7 @@ async fn a_stream_that_breaks_with_1000_calls_in_flight_loses_and_doubles_none()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn calls_that_queue_hold_up_no_other_and_are_each_served() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let client = scale::client(&cluster.endpoints())?;
@@ -121,7 +121,7 @@ async fn calls_that_queue_hold_up_no_other_and_are_each_served() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn each_call_of_a_message_has_its_own_answer_and_deadline() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, one, other] = cluster.roles().await?;

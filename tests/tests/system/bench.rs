@@ -86,7 +86,7 @@ fn check_figures(report: &Value, systems: &[&str], expected: &[&str]) -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test all"]
 async fn every_load_runs_on_both_systems_and_the_ratios_come_first() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("acquire acquire-release handover keepalive watch idle {TINY}");
@@ -118,7 +118,7 @@ async fn every_load_runs_on_both_systems_and_the_ratios_come_first() -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test all"]
 async fn a_lease_table_with_a_synchronous_standby_is_measured_too() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("acquire-release --against postgres {TINY} --clients 40");
@@ -145,7 +145,7 @@ async fn baseline_of_this_checkout() -> Result<TempDir> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres, python, node): run scripts/test system"]
+#[ignore = "needs tools (shell, etcd, postgres, python, node): run scripts/test all"]
 async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
     let folders = Folders::new()?;
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/bench"));
@@ -189,7 +189,7 @@ async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test all"]
 async fn without_python_and_node_only_rusts_grant_is_timed_in_round_trips() -> Result<()> {
     let (folders, empty) = (Folders::new()?, tempfile::tempdir()?);
     let mut bench = folders.bench(&format!("job hold --round-trip 20ms {TINY}"))?;
@@ -208,7 +208,7 @@ async fn without_python_and_node_only_rusts_grant_is_timed_in_round_trips() -> R
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres, python, node): run scripts/test system"]
+#[ignore = "needs tools (shell, etcd, postgres, python, node): run scripts/test all"]
 async fn jobs_that_write_no_row_fail_the_run() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
     let idle = scripts.path().join("idle");
@@ -223,7 +223,7 @@ async fn jobs_that_write_no_row_fail_the_run() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test all"]
 async fn faults_are_timed_on_both_systems() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("failover restart -o json {TINY}");
@@ -240,7 +240,7 @@ async fn faults_are_timed_on_both_systems() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test all"]
 async fn an_interrupted_bench_leaves_no_server() -> Result<()> {
     for (signal, system) in [(Signal::TERM, "local"), (Signal::KILL, "etcd")] {
         let folders = Folders::new()?;
@@ -283,7 +283,7 @@ fn broken(folder: &TempDir, real: &Path, failing: &str) -> Result<PathBuf> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test all"]
 async fn epochd_keeps_its_figures_if_only_etcd_fails() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
     let broken = broken(&scripts, &installed("etcd/bin/etcd")?, "--name")?;
@@ -301,7 +301,7 @@ async fn epochd_keeps_its_figures_if_only_etcd_fails() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test all"]
 async fn a_node_that_exits_fails_the_run_with_its_last_words() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
     let broken = broken(&scripts, &binary("epochd")?, "serve")?;
@@ -312,7 +312,7 @@ async fn a_node_that_exits_fails_the_run_with_its_last_words() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, etcd, postgres): run scripts/test all"]
 async fn mistakes_are_named_before_anything_starts() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let report = &folder.path().join("report.html");
@@ -345,7 +345,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, etcd, postgres): run scripts/test slow"]
+    #[ignore = "needs tools (shell, etcd, postgres): run scripts/test long"]
     async fn an_added_flush_and_round_trip_reach_both_systems() -> Result<()> {
         let folders = Folders::new()?;
         let arguments = format!("stability --flush 20ms --round-trip 30ms {TINY}");
@@ -368,7 +368,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell): run scripts/test slow"]
+    #[ignore = "needs tools (shell): run scripts/test long"]
     async fn the_shapes_that_fill_a_cluster_run_on_epochd_alone() -> Result<()> {
         let folders = Folders::new()?;
         let arguments = format!("memory growth --held 1000 {TINY}");
@@ -383,7 +383,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, etcd, postgres): run scripts/test slow"]
+    #[ignore = "needs tools (shell, etcd, postgres): run scripts/test long"]
     async fn the_remaining_shapes_run_on_epochd_alone() -> Result<()> {
         let folders = Folders::new()?;
         let arguments = format!("verify guard steady flood {TINY}");

@@ -21,7 +21,7 @@ fn column<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn grants_are_acquired_listed_transferred_and_ended() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (a, b) = (shell.session("a").await?, shell.session("b").await?);
@@ -117,7 +117,7 @@ async fn transfer(shell: &Shell, a: &str, b: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn status_names_the_leader_and_leader_transfer_moves_it() -> Result<()> {
     let mut shell = Shell::with_nodes(3).await?;
     let leader = number(&shell.json("status").await?, "leader")?;

@@ -59,7 +59,7 @@ async fn refuses(client: &JsonClient, grant: &JsonGrant, reason: &str) -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn of_two_nodes_whose_clocks_disagree_only_one_that_saw_agreement_grants() -> Result<()> {
     let mut cluster = start().await?;
     let [first, second, down] = cluster.roles().await?;
@@ -90,7 +90,7 @@ async fn of_two_nodes_whose_clocks_disagree_only_one_that_saw_agreement_grants()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn after_all_clocks_were_ten_years_ahead_grants_need_an_operators_statement() -> Result<()> {
     let mut cluster = start().await?;
     let client = cluster.leader_client().await?;

@@ -23,7 +23,7 @@ async fn strand_an_entry(cluster: &mut Cluster) -> Result<(u64, u64)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_follower_applies_no_stranded_entry_while_the_new_leaders_own_is_unflushed() -> Result<()>
 {
     let mut cluster = Cluster::init()?;

@@ -69,7 +69,7 @@ fn conforms_everywhere(isolation: Isolation) -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn postgresql_conforms_at_read_committed() -> Result<()> {
     if is_long()? {
         return conforms_everywhere(Isolation::ReadCommitted);
@@ -78,7 +78,7 @@ fn postgresql_conforms_at_read_committed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn postgresql_conforms_at_repeatable_read() -> Result<()> {
     if is_long()? {
         return conforms_everywhere(Isolation::RepeatableRead);
@@ -91,7 +91,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = "needs tools (postgres, pgbouncer): run scripts/test slow"]
+    #[ignore = "needs tools (postgres, pgbouncer): run scripts/test long"]
     fn postgresql_conforms_at_serializable() -> Result<()> {
         if is_long()? {
             return conforms_everywhere(Isolation::Serializable);

@@ -23,7 +23,7 @@ const TOKEN: &str = "epochd_ops_secret";
 /// Each part of this test waits for a time limit of the node, of up to 30 s, so all parts run at
 /// once.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_node_closes_idle_and_unread_connections_and_keeps_serving() -> Result<()> {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;

@@ -17,7 +17,7 @@ use rand::rngs::StdRng;
 const NODE: u64 = 1;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn damage_to_a_data_folder_is_named_or_harmless() -> Result<()> {
     let mut random = seed::rng(0)?;
     // These sizes are small enough to produce several segments, two snapshots and a checkpoint.

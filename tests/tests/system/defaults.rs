@@ -6,13 +6,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use epoch_launcher::LocalCluster;
 use epoch_tests::binaries::{binary, last_release};
 use epoch_tests::cluster::Cluster;
 use epoch_tests::command_line::{ProcessOutput, Subprocess, epochd, run};
 use epoch_tests::eventually;
 use epoch_tests::ports::Ports;
 use epoch_tests::shell::Shell;
+use epochctl_drill::launcher::LocalCluster;
 use tokio::process::Command;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,7 +81,7 @@ async fn bash(folder: &Path, line: &str) -> Result<ProcessOutput> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn git_and_other_users_get_no_keys() -> Result<()> {
     let project = tempfile::tempdir()?;
     let project = project.path();
@@ -135,7 +135,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn an_open_cluster_of_the_release_stays_open_and_is_named() -> Result<()> {
         let cluster = Cluster::of(LocalCluster::init(&last_release()?, 3, &[])?)?;
         let mut shell = Shell::start(cluster).await?;

@@ -38,7 +38,7 @@ async fn stop(mut dev: Child, signal: Signal) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn three_nodes_serve_from_one_process_and_keep_their_data() -> Result<()> {
     let (ports, folder) = (Ports::claim()?, tempfile::tempdir()?);
     let data = format!("--data-dir={}/data", folder.path().display());
@@ -61,7 +61,7 @@ async fn three_nodes_serve_from_one_process_and_keep_their_data() -> Result<()> 
 /// still starting. The step that the signal interrupts depends on timing, so it can differ from
 /// round to round.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_ephemeral_cluster_leaves_nothing_behind_even_if_stopped_while_starting() -> Result<()> {
     let (ports, temporary) = (Ports::claim()?, tempfile::tempdir()?);
     for round in 0..6 {
@@ -93,7 +93,7 @@ async fn on_free_ports(arguments: &[&str], folder: &Path) -> Result<(Child, Valu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn clusters_on_free_ports_run_side_by_side_and_end_with_their_input() -> Result<()> {
     let temporary = tempfile::tempdir()?;
     let (one, three) = tokio::try_join!(
@@ -121,7 +121,7 @@ async fn clusters_on_free_ports_run_side_by_side_and_end_with_their_input() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_folder_keeps_its_number_of_nodes() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let (dev, _) = on_free_ports(&["--nodes=1"], folder.path()).await?;

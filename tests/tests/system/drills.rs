@@ -92,22 +92,22 @@ macro_rules! drills {
 
 drills! {
     leader_kill,
-    #[ignore = "too slow for core: run scripts/test system"]
+    #[ignore = "too slow for core: run scripts/test all"]
     partition_minority,
-    #[ignore = "too slow for core: run scripts/test system"]
+    #[ignore = "too slow for core: run scripts/test all"]
     full_disk,
-    #[ignore = "too slow for core: run scripts/test system"]
+    #[ignore = "too slow for core: run scripts/test all"]
     rolling_restart,
-    #[ignore = "too slow for core: run scripts/test system"]
+    #[ignore = "too slow for core: run scripts/test all"]
     wiped_disks,
-    #[ignore = "too slow for core: run scripts/test system"]
+    #[ignore = "too slow for core: run scripts/test all"]
     key_rotated,
-    #[ignore = "too slow for core: run scripts/test system"]
+    #[ignore = "too slow for core: run scripts/test all"]
     late_writer_sqlite,
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn every_drill_that_starts_a_cluster_has_a_test() {
     let drills = DRILLS
         .iter()
@@ -121,43 +121,43 @@ mod slow {
     use super::*;
 
     drills! {
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         cluster_kill,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         leader_pause,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         follower_pause,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         partition_one_way,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         partition_flapping,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         far_regions,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         slow_disk,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         throttled_disks,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         clock_jump,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         rolled_back_node,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         rolled_back_cluster,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         old_backup_twice,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         member_replaced,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         leader_transfer,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         late_writer_postgres,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         late_writer_gateway,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         root_key_replaced,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         queue_storm,
-        #[ignore = "takes long: run scripts/test slow"]
+        #[ignore = "takes long: run scripts/test long"]
         stuck_attempt,
     }
 }
@@ -166,9 +166,9 @@ mod optimised {
     use super::*;
 
     drills! {
-        #[ignore = "needs release builds: run scripts/test slow"]
+        #[ignore = "needs release builds: run scripts/test long"]
         stuck_leader,
-        #[ignore = "needs release builds: run scripts/test slow"]
+        #[ignore = "needs release builds: run scripts/test long"]
         large_session,
     }
 }

@@ -16,7 +16,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (node, postgres, valkey, sqlite): run scripts/test slow"]
+    #[ignore = "needs tools (node, postgres, valkey, sqlite): run scripts/test long"]
     async fn planted_bugs_fail_the_long_runs() -> Result<()> {
         run_tests(PLANTED, LONG).await
     }
@@ -26,13 +26,13 @@ mod optimised {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs release builds and tools (node, postgres, valkey, sqlite): run scripts/test slow"]
+    #[ignore = "needs release builds and tools (node, postgres, valkey, sqlite): run scripts/test long"]
     async fn ten_thousand_jobs_with_faults_have_one_effect_each_and_no_late_write() -> Result<()> {
         run_tests(JOBS, LONG).await
     }
 
     #[tokio::test]
-    #[ignore = "needs release builds and tools (node, postgres, valkey, sqlite): run scripts/test slow"]
+    #[ignore = "needs release builds and tools (node, postgres, valkey, sqlite): run scripts/test long"]
     async fn one_time_jobs_leave_nothing_behind_and_late_writes_stay_refused() -> Result<()> {
         run_tests(GROWTH, LONG).await
     }

@@ -20,7 +20,7 @@ use epochd_enrolment::{Authority, Certificate, HostName, TlsKey};
 use self::hosts::Hosts;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn one_command_forms_heals_and_never_forms_a_second_cluster() -> Result<()> {
     let mut hosts = Hosts::waiting(3).await?;
     let formed = hosts.formed("--name lb.example").await?;
@@ -71,7 +71,7 @@ async fn one_command_forms_heals_and_never_forms_a_second_cluster() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_repeat_revives_neither_a_removed_token_nor_a_rolled_back_disk() -> Result<()> {
     let mut hosts = Hosts::waiting(1).await?;
     let image = hosts.local.path().join("image");
@@ -111,7 +111,7 @@ async fn a_repeat_revives_neither_a_removed_token_nor_a_rolled_back_disk() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn nothing_is_formed_from_a_wrong_list_or_under_another_secret() -> Result<()> {
     let mut hosts = Hosts::waiting(2).await?;
     let [first, ..] = hosts.local.addresses(1)?;
@@ -142,7 +142,7 @@ async fn nothing_is_formed_from_a_wrong_list_or_under_another_secret() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_certificate_of_another_ca_is_verified_first_and_left_alone() -> Result<()> {
     let mut hosts = Hosts::new(1).await?;
     let [ca_key, key] = [TlsKey::generate()?, TlsKey::generate()?];

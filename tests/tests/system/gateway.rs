@@ -8,7 +8,7 @@
 macro_rules! on_both_ledgers {
     ($test:ident) => {
         on_both_ledgers!(
-            #[ignore = "needs tools (postgres): run scripts/test system"]
+            #[ignore = "needs tools (postgres): run scripts/test all"]
             $test
         );
     };

@@ -25,7 +25,7 @@ use self::site::{GitSite, fence_ref};
 use crate::writers::{Site as _, Writer, checks, succeeds};
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_push_whose_answer_was_lost_is_found_and_not_made_twice() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for site in [
@@ -49,13 +49,13 @@ async fn a_push_whose_answer_was_lost_is_found_and_not_made_twice() -> Result<()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn another_cluster_is_refused_until_it_replaces_the_first() -> Result<()> {
     checks::only_a_flag_replaces_the_cluster(&GitSite::start(Transport::Path).await?).await
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn awkward_scopes_get_distinct_fences_and_dashes_stay_text() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = GitSite::start(Transport::Path).await?;
@@ -87,7 +87,7 @@ async fn awkward_scopes_get_distinct_fences_and_dashes_stay_text() -> Result<()>
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn the_history_names_each_holder_and_only_the_hook_gets_a_certificate() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let plain = GitSite::start(Transport::Http).await?;
@@ -145,7 +145,7 @@ async fn the_history_names_each_holder_and_only_the_hook_gets_a_certificate() ->
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_wrong_url_a_server_without_atomic_pushes_and_a_damaged_fence_are_named() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for transport in [Transport::Path, Transport::Http] {

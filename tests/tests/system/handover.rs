@@ -10,7 +10,7 @@ const TRANSFER: &str = "/v1/leader/transfer";
 const TRANSFERRED: &str = "the leadership was handed on";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn transfers_and_sigterm_move_the_leadership_under_load() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let mut load = Load::start(&cluster, 16, 200).await?;
@@ -55,7 +55,7 @@ async fn transfers_and_sigterm_move_the_leadership_under_load() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn without_a_successor_a_transfer_is_refused_and_sigterm_just_stops() -> Result<()> {
     let (cluster, single) = (Cluster::start(), Cluster::init_nodes(1, &[])?.started());
     let (mut cluster, mut single) = tokio::try_join!(cluster, single)?;

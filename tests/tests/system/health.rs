@@ -6,12 +6,12 @@ mod stopping;
 mod warnings;
 
 use anyhow::{Result, ensure};
-use epoch_launcher::LocalCluster;
 use epoch_tests::binaries::{binary, last_release};
 use epoch_tests::cluster::{Cluster, array};
 use epoch_tests::grants::JsonGrant;
 use epoch_tests::scale::{self, HoldPlan};
 use epoch_tests::wait;
+use epochctl_drill::launcher::LocalCluster;
 use serde_json::Value;
 
 /// Returns a cluster that was bootstrapped by the last release, and whose nodes will run that

@@ -83,7 +83,7 @@ async fn finding(cluster: &Cluster, kind: &str) -> Result<Option<Value>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn nothing_is_missing_after_all_nodes_crash_a_snapshot_or_a_join() -> Result<()> {
     let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "16384"]).await?;
     let mut load = Load::start(&cluster, 8, 200).await?;
@@ -116,7 +116,7 @@ async fn nothing_is_missing_after_all_nodes_crash_a_snapshot_or_a_join() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_unwritable_or_damaged_history_is_named_and_stops_no_grant() -> Result<()> {
     let mut cluster = Cluster::init()?;
     let folder = |cluster: &Cluster, id| cluster.folder(id).join("history");

@@ -9,7 +9,7 @@ use epoch_tests::{scale, token_hash, wait};
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_certificate_names_the_key_of_a_session_that_closes_in_the_same_entry() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?;
     cluster.make_bendable()?;

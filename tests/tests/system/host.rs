@@ -4,13 +4,13 @@
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_launcher::folder;
 use epoch_tests::binaries::binary;
 use epoch_tests::cluster::Cluster;
 use epoch_tests::grants::{JsonGrant, take};
 use epoch_tests::json_client::JsonClient;
 use epoch_tests::keepalive_stream::RawKeepalives;
 use epoch_tests::{caller, eventually, wait};
+use epochctl_drill::launcher::folder;
 use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -40,7 +40,7 @@ async fn stop(mut node: Child) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_node_whose_log_is_not_read_serves_on_and_counts_the_dropped_lines() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?;
     let mut node = serve(&cluster, &["--log", "trace,openraft=trace"]).await?;
@@ -91,7 +91,7 @@ async fn open_with(address: &str, path: &str) -> Result<TcpStream> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn connections_on_every_listener_leave_files_for_the_log_and_room_for_a_probe() -> Result<()>
 {
     let mut files = getrlimit(Resource::Nofile);
@@ -130,7 +130,7 @@ async fn connections_on_every_listener_leave_files_for_the_log_and_room_for_a_pr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn loss_streams_leave_half_of_the_connections_for_keepalives() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?;
     let node = serve(&cluster, &[]).await?;
@@ -157,7 +157,7 @@ async fn loss_streams_leave_half_of_the_connections_for_keepalives() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_stopping_node_refuses_its_long_calls_and_cuts_none_off() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, follower, _] = cluster.roles().await?;

@@ -13,7 +13,7 @@ async fn finds(cluster: &Cluster, node: u64, kind: &str) -> Result<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_slow_disk_and_its_recovery_show_and_a_hung_one_loses_the_lead() -> Result<()> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;
@@ -35,7 +35,7 @@ async fn a_slow_disk_and_its_recovery_show_and_a_hung_one_loses_the_lead() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn sessions_are_renewed_while_all_disks_hang() -> Result<()> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;

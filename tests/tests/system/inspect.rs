@@ -8,7 +8,7 @@ use epoch_tests::command_line::{epochd, run};
 use epoch_tests::grants::take;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn inspect_reports_a_folder_through_its_life_and_names_what_is_missing() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?;
     let folder = cluster.folder(1);
@@ -71,7 +71,7 @@ async fn inspect_reports_a_folder_through_its_life_and_names_what_is_missing() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn every_message_about_a_lost_disk_says_how_to_replace_the_node() -> Result<()> {
     const ADVICE: [&str; 3] = [
         "empty its folder",

@@ -67,7 +67,7 @@ async fn forgeries(shell: &Shell, genuine: &str) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (python, node): run scripts/test system"]
+#[ignore = "needs tools (python, node): run scripts/test all"]
 async fn stock_libraries_verify_certificates_on_a_clock_that_is_behind() -> Result<()> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;
@@ -155,7 +155,7 @@ async fn epochctl_verify_checks_signature_scope_audience_and_cluster() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (python, node): run scripts/test system"]
+#[ignore = "needs tools (python, node): run scripts/test all"]
 async fn pyjwt_checks_the_proof_of_a_holders_key() -> Result<()> {
     // This URL is only signed, never contacted.
     const URL: &str = "https://files.example.org/reports/7";

@@ -17,7 +17,7 @@ use epoch_tests::{caller, clock, eventually, wait, waiter};
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn holders_that_are_cut_off_signal_their_loss_before_the_next_grant() -> Result<()> {
     let mut cluster = Cluster::init()?;
     let proxies = Proxies::install(&mut cluster)?;
@@ -57,7 +57,7 @@ async fn holders_that_are_cut_off_signal_their_loss_before_the_next_grant() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn every_node_notifies_holders_of_a_loss_long_before_their_next_keepalive() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let (client, library) = (cluster.leader_client().await?, cluster.library_client()?);
@@ -170,13 +170,13 @@ async fn restart_renews_no_session(planned: bool) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_leader_killed_while_a_follower_starts_renews_no_dead_session() -> Result<()> {
     restart_renews_no_session(false).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_leader_stopped_while_a_follower_starts_renews_no_dead_session() -> Result<()> {
     restart_renews_no_session(true).await
 }

@@ -91,7 +91,7 @@ async fn cluster_with_a_worker() -> Result<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn any_node_tells_a_session_of_its_own_losses_without_the_read_verb() -> Result<()> {
     let mut cluster = cluster_with_a_worker().await?;
     let [leader, follower, other] = cluster.roles().await?;
@@ -139,7 +139,7 @@ async fn any_node_tells_a_session_of_its_own_losses_without_the_read_verb() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn one_stream_tells_of_many_sessions_and_outlives_all_but_the_last() -> Result<()> {
     let cluster = cluster_with_a_worker().await?;
     let [leader, follower, _] = cluster.roles().await?;
@@ -190,7 +190,7 @@ async fn one_stream_tells_of_many_sessions_and_outlives_all_but_the_last() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn one_request_renews_many_sessions_and_a_bad_one_harms_no_other() -> Result<()> {
     let mut cluster = cluster_with_a_worker().await?;
     let [leader, follower, other] = cluster.roles().await?;

@@ -18,13 +18,13 @@ mod optimised {
     }
 
     #[tokio::test]
-    #[ignore = "needs release builds and tools (python, postgres, pg-repack): run scripts/test slow"]
+    #[ignore = "needs release builds and tools (python, postgres, pg-repack): run scripts/test long"]
     async fn a_week_under_load_passes_no_late_write_and_fails_no_writer() -> Result<()> {
         run_pytest("test_week.py").await
     }
 
     #[tokio::test]
-    #[ignore = "needs release builds and tools (python, postgres, pg-repack): run scripts/test slow"]
+    #[ignore = "needs release builds and tools (python, postgres, pg-repack): run scripts/test long"]
     async fn a_backfill_of_a_million_rows_takes_little_memory() -> Result<()> {
         run_pytest("test_backfill.py").await
     }

@@ -39,54 +39,54 @@ macro_rules! pages {
 pages! {
     the_readme_runs_as_printed: README in Empty;
     the_quickstart_runs_as_printed: "start/quickstart.md" in Empty;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_http_page_runs_as_printed: "workers/http.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_run_page_runs_as_printed: "workers/run.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_history_page_runs_as_printed: "operate/history.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_patterns_run_as_printed: "workers/patterns.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_certificates_page_runs_as_printed: "resources/certificates.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_fencing_page_runs_as_printed: "resources/fencing.md" in Python;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_postgres_page_runs_as_printed: "resources/postgres.md" in Database;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_postgres_reference_runs_as_printed: "reference/postgres.md" in Database;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_gateway_page_runs_as_printed: "resources/gateway.md" in Python;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_tools_page_runs_as_printed: "resources/tools.md" in Python;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_git_page_runs_as_printed: "resources/git.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_objects_page_runs_as_printed: "resources/objects.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_trust_page_runs_as_printed: "operate/trust.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_audit_page_runs_as_printed: "operate/audit.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_health_page_runs_as_printed: "operate/ui.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_deployment_page_runs_as_printed: "operate/deploy.md" in Empty;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_folders_page_runs_as_printed: "operate/folders.md" in Empty;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_upgrade_page_runs_as_printed: "operate/upgrade.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_tls_page_runs_as_printed: "operate/tls.md" in Empty;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_permissions_page_runs_as_printed: "operate/permissions.md" in Empty;
-    #[ignore = "needs tools (shell): run scripts/test system"]
+    #[ignore = "needs tools (shell): run scripts/test all"]
     the_drills_page_runs_as_printed: "operate/drills.md" in Checkout;
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
     the_runbook_runs_as_printed: "operate/runbook.md" in Rehearsal;
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_command_that_fails_and_an_output_that_differs_are_caught() -> Result<()> {
     let check = async |text: &str| {
         run_page(&ManualPage::parse("planted.md", text), PageFolder::Empty).await
@@ -102,7 +102,7 @@ async fn a_command_that_fails_and_an_output_that_differs_are_caught() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
 async fn cron_once_keeps_its_scope_over_a_signal_and_refuses_a_bad_time() -> Result<()> {
     const PAGE: &str = r#"```sh
 once=crates/epochd/docs/examples/cron-once
@@ -127,7 +127,7 @@ other text: 2
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, python, postgres): run scripts/test all"]
 async fn cron_once_stops_a_job_whose_lease_is_lost_and_records_only_a_success() -> Result<()> {
     const PAGE: &str = r#"```sh
 once=crates/epochd/docs/examples/cron-once
@@ -149,7 +149,7 @@ record: 200, held: false
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn only_builds_and_measurements_are_left_out() -> Result<()> {
     let run_pages = [RUN_PAGES, slow::RUN_PAGES].concat();
     for page in ManualPage::all()? {
@@ -176,7 +176,7 @@ fn only_builds_and_measurements_are_left_out() -> Result<()> {
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn code_on_a_page_is_taken_from_a_file_that_is_tested() -> Result<()> {
     let mut sources = String::new();
     let mut paths: Vec<PathBuf> = vec![
@@ -235,13 +235,13 @@ mod slow {
     use super::*;
 
     pages! {
-        #[ignore = "needs tools (shell): run scripts/test slow"]
+        #[ignore = "needs tools (shell): run scripts/test long"]
         the_addresses_page_runs_as_printed: "operate/addresses.md" in Empty;
-        #[ignore = "needs tools (shell): run scripts/test slow"]
+        #[ignore = "needs tools (shell): run scripts/test long"]
         the_resource_drills_page_runs_as_printed: "resources/drill.md" in Empty;
-        #[ignore = "needs tools (shell, python, postgres): run scripts/test slow"]
+        #[ignore = "needs tools (shell, python, postgres): run scripts/test long"]
         the_root_key_page_shuts_the_old_key_out: "operate/root-key.md" in RootKey;
-        #[ignore = "needs tools (shell, python, postgres): run scripts/test slow"]
+        #[ignore = "needs tools (shell, python, postgres): run scripts/test long"]
         the_root_key_page_serves_a_cluster_of_the_last_release: "operate/root-key.md" in ReleasedRootKey;
     }
 }
@@ -250,7 +250,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs release builds and tools (shell): run scripts/test slow"]
+    #[ignore = "needs release builds and tools (shell): run scripts/test long"]
     async fn the_addresses_page_grows_a_node_of_the_last_release() -> Result<()> {
         let release = epoch_tests::binaries::last_release()?;
         let text = ManualPage::named("operate/addresses.md")?.text;

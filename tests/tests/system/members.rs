@@ -20,7 +20,7 @@ async fn members(cluster: &Cluster) -> Result<Vec<Value>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn three_nodes_become_five_and_three_again_under_load() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let mut load = Load::start(&cluster, 4, 100).await?;
@@ -53,7 +53,7 @@ async fn three_nodes_become_five_and_three_again_under_load() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn no_change_counts_on_a_voter_whose_disk_hangs() -> Result<()> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;
@@ -82,7 +82,7 @@ async fn no_change_counts_on_a_voter_whose_disk_hangs() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn beside_a_hung_disk_a_follower_misses_a_voter_that_died_with_a_whole_log() -> Result<()> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;
@@ -126,7 +126,7 @@ async fn key_of(cluster: &Cluster, node: u64) -> Result<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_leaving_node_first_signs_the_bundle_that_drops_a_retired_key() -> Result<()> {
     let mut cluster = with_a_removed_signer().await?;
     let [leader, leaving, _] = cluster.roles().await?;
@@ -145,7 +145,7 @@ async fn a_leaving_node_first_signs_the_bundle_that_drops_a_retired_key() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_signer_whose_disk_hangs_fails_a_retirement_and_can_be_removed() -> Result<()> {
     let mut cluster = with_a_removed_signer().await?;
     let [leader, hung, _] = cluster.roles().await?;
@@ -183,7 +183,7 @@ fn new_member(ports: &Ports) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_repeated_add_does_not_succeed_on_an_uncommitted_membership() -> Result<()> {
     let (mut cluster, [leader, followers @ ..]) = with_slow_followers().await?;
     let (client, ports) = (cluster.client(leader)?.clone(), Ports::claim()?);
@@ -205,7 +205,7 @@ async fn a_repeated_add_does_not_succeed_on_an_uncommitted_membership() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_promotion_in_the_place_of_an_unknown_node_changes_nothing() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let new = cluster.join().await?;
@@ -224,7 +224,7 @@ async fn a_promotion_in_the_place_of_an_unknown_node_changes_nothing() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_member_is_listed_only_once_it_is_committed() -> Result<()> {
     let (mut cluster, [leader, ..]) = with_slow_followers().await?;
     let (client, ports) = (cluster.client(leader)?.clone(), Ports::claim()?);
@@ -247,7 +247,7 @@ async fn a_member_is_listed_only_once_it_is_committed() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_leader_without_followers_does_not_say_that_it_leads_already() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, followers @ ..] = cluster.roles().await?;
@@ -262,7 +262,7 @@ async fn a_leader_without_followers_does_not_say_that_it_leads_already() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_replacement_of_the_only_voter_is_refused_with_the_next_step() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let new = cluster.join().await?;
@@ -277,7 +277,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn beside_a_hung_last_signer_nothing_is_claimed_granted_or_removed() -> Result<()> {
         let mut cluster = Cluster::init()?;
         cluster.make_bendable()?;

@@ -37,7 +37,7 @@ async fn is_refused(cluster: &Cluster, command: &[&str], cause: &str) -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn without_a_majority_status_fails_and_blames_the_nodes_that_are_down() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     status_with(&cluster, 1, "clock guard active")
@@ -67,7 +67,7 @@ async fn without_a_majority_status_fails_and_blames_the_nodes_that_are_down() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_lone_node_names_its_absent_peer_and_does_not_blame_the_token() -> Result<()> {
     let mut cluster = Cluster::init_as(&["--operator", "ops"])?;
     cluster.start_node(1)?;
@@ -92,7 +92,7 @@ async fn a_lone_node_names_its_absent_peer_and_does_not_blame_the_token() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_voter_without_data_is_not_up() -> Result<()> {
     let mut cluster = Cluster::init()?;
     let fresh = cluster.path().join("fresh");
@@ -121,7 +121,7 @@ async fn a_voter_without_data_is_not_up() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn dev_names_a_port_that_is_taken_and_leaves_nothing_behind() -> Result<()> {
     let ports = Ports::claim()?;
     let address = format!("127.0.0.1:{}", ports.peer() + 2);
@@ -143,7 +143,7 @@ async fn dev_names_a_port_that_is_taken_and_leaves_nothing_behind() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn nodes_join_and_leave_without_asking_for_the_root_key_and_a_removed_one_is_named()
 -> Result<()> {
     let mut shell = Shell::with_nodes(3).await?;
@@ -206,7 +206,7 @@ async fn a_removed_node_is_named(cluster: &Cluster, old: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_endpoint_where_nobody_listens_is_named_at_once() -> Result<()> {
     let ports = Ports::claim()?;
     let nobody = format!("127.0.0.1:{}", ports.client());
@@ -232,7 +232,7 @@ async fn an_endpoint_where_nobody_listens_is_named_at_once() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_endpoint_of_another_server_is_given_up_at_once() -> Result<()> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;

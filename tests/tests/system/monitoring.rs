@@ -96,7 +96,7 @@ pub(crate) fn check_gateway(scraped: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_dashboard_the_alerts_and_the_manual_name_only_what_a_node_exports() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     eventually!(cluster.metric(1, "epochd_disk_free_bytes").await.is_ok());
@@ -163,7 +163,7 @@ async fn calls_are_timed_and_a_replay_is_not_counted(cluster: &mut Cluster) -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_gauges_that_alerts_read_follow_the_loss_of_nodes() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let gauges = async |cluster: &Cluster| {

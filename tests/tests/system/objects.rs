@@ -30,7 +30,7 @@ use self::site::{KEY, ObjectSite};
 use crate::writers::{Site as _, Writer, checks, is_superseded, story, succeeds, wrapped};
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_late_write_to_a_folder_is_refused_even_if_it_has_the_lock() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     for first in [0, 2] {
@@ -41,7 +41,7 @@ async fn a_late_write_to_a_folder_is_refused_even_if_it_has_the_lock() -> Result
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_write_whose_answer_was_lost_is_not_made_twice() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     checks::an_intent_takes_effect_once(&shell, &ObjectSite::folder()?).await?;
@@ -49,7 +49,7 @@ async fn a_write_whose_answer_was_lost_is_not_made_twice() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_read_under_run_raises_the_barrier_of_its_own_scope() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for (read, code) in [(&*format!("get {KEY}"), 0), ("get missing", 1), ("list", 0)] {
@@ -69,13 +69,13 @@ async fn a_read_under_run_raises_the_barrier_of_its_own_scope() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn another_cluster_is_refused_until_it_replaces_the_first() -> Result<()> {
     checks::only_a_flag_replaces_the_cluster(&ObjectSite::folder()?).await
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn awkward_scopes_get_distinct_fences_and_keys_stay_text() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     checks::awkward_scopes_get_distinct_fences(&shell, &site).await?;
@@ -104,7 +104,7 @@ async fn awkward_scopes_get_distinct_fences_and_keys_stay_text() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_damaged_pointer_or_content_is_named_and_nothing_is_replaced() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let (a, pointer) = (Writer::next(&shell, "a").await?, site.path("pointer.json")?);
@@ -153,7 +153,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (shell): run scripts/test slow"]
+    #[ignore = "needs tools (shell): run scripts/test long"]
     async fn a_replaced_holder_that_wins_every_race_cannot_starve_the_barrier() -> Result<()> {
         let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
         let (a, b) = (

@@ -5,7 +5,7 @@ use epoch_tests::binaries::{binary, installed};
 use tokio::process::Command;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (python): run scripts/test system"]
+#[ignore = "needs tools (python): run scripts/test all"]
 async fn no_answer_breaks_the_openapi_document() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut pytest = Command::new(installed("python/venv/bin/python")?);

@@ -30,7 +30,7 @@ async fn revoke(client: &JsonClient, principal: &str) -> Result<HttpResponse> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn closing_a_cluster_keeps_named_sessions_and_never_locks_the_last_operator_out() -> Result<()>
 {
     let mut shell = Shell::with_nodes(1).await?;
@@ -80,7 +80,7 @@ async fn closing_a_cluster_keeps_named_sessions_and_never_locks_the_last_operato
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_bundle_that_no_node_could_follow_is_refused_though_the_root_signed_it() -> Result<()> {
     let mut shell = Shell::with_nodes(3).await?;
     let root = RootKey::from_json(&std::fs::read(shell.cluster.path().join("root-key.json"))?)?;

@@ -38,19 +38,19 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node): run scripts/test long"]
     async fn nodes_whose_names_mean_loopback_meet_and_expose_nothing_else() -> Result<()> {
         run_script("loopback_name", binary("epochd")?).await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node): run scripts/test long"]
     async fn every_program_connects_past_a_silent_name_server() -> Result<()> {
         run_script("silent_name_server", binary("epochd")?).await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node): run scripts/test long"]
     async fn one_node_grows_to_three_hosts_which_are_then_renumbered() -> Result<()> {
         run_script("renumbering", binary("epochd")?).await
     }
@@ -60,14 +60,14 @@ mod optimised {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs release builds and tools (shell, python, node): run scripts/test slow"]
+    #[ignore = "needs release builds and tools (shell, python, node): run scripts/test long"]
     async fn the_last_releases_clusters_serve_on_such_hosts() -> Result<()> {
         run_script("loopback_name", last_release()?).await?;
         run_script("silent_name_server", last_release()?).await
     }
 
     #[tokio::test]
-    #[ignore = "needs release builds and tools (shell, python, node): run scripts/test slow"]
+    #[ignore = "needs release builds and tools (shell, python, node): run scripts/test long"]
     async fn the_last_releases_node_grows_and_is_renumbered() -> Result<()> {
         run_script("renumbering", last_release()?).await
     }

@@ -66,7 +66,7 @@ async fn unpacked_deb(folder: &Path) -> Result<PathBuf> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python): run scripts/test system"]
+#[ignore = "needs tools (shell, python): run scripts/test all"]
 async fn the_package_has_no_planted_bugs_names_its_own_files_and_serves_once_seeded() -> Result<()>
 {
     let (folder, ports) = (tempfile::tempdir()?, Ports::claim()?);
@@ -156,7 +156,7 @@ async fn gateway_serves_once_configured(root: &Path, endpoint: &str) -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python): run scripts/test system"]
+#[ignore = "needs tools (shell, python): run scripts/test all"]
 async fn seeding_takes_one_whole_folder_and_never_overwrites_a_node() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let folder = folder.path();
@@ -190,7 +190,7 @@ async fn seeding_takes_one_whole_folder_and_never_overwrites_a_node() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python): run scripts/test system"]
+#[ignore = "needs tools (shell, python): run scripts/test all"]
 async fn seeding_replaces_only_what_a_waiting_node_has_left() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let shell = async |line: &str| shell(folder.path(), line).await;
@@ -213,7 +213,7 @@ async fn seeding_replaces_only_what_a_waiting_node_has_left() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python): run scripts/test system"]
+#[ignore = "needs tools (shell, python): run scripts/test all"]
 async fn packaging_names_a_wrong_argument() -> Result<()> {
     let empty = tempfile::tempdir()?;
     for (arguments, cause) in [

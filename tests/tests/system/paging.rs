@@ -73,7 +73,7 @@ const OTHER_READERS: &[(&str, &str)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (shell, python, node, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, python, node, postgres): run scripts/test all"]
 async fn every_reader_gets_the_same_list_across_empty_pages_or_fails() -> Result<()> {
     let site = ListSite::start().await?;
     let node = site.shell.cluster.endpoints();
@@ -351,7 +351,7 @@ async fn typescript_finds_its_grant_behind_another(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_new_leader_continues_a_list() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let held = grants::take(&cluster.leader_client().await?, "job", 3).await?;
@@ -375,7 +375,7 @@ mod slow {
     const SCOPES: u64 = 10_048;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (shell, postgres): run scripts/test slow"]
+    #[ignore = "needs tools (shell, postgres): run scripts/test long"]
     async fn prune_and_reseed_find_a_holder_behind_10_048_lock_delays() -> Result<()> {
         let mut site = ListSite::start().await?;
         site.delay_many(SCOPES).await?;
@@ -391,7 +391,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (shell, postgres): run scripts/test slow"]
+    #[ignore = "needs tools (shell, postgres): run scripts/test long"]
     async fn a_holders_scope_is_listed_behind_10_048_scopes_of_others() -> Result<()> {
         let mut site = ListSite::start().await?;
         site.hold_many(SCOPES, LONG).await?;

@@ -66,7 +66,7 @@ impl RunSize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (nginx, haproxy): run scripts/test system"]
+#[ignore = "needs tools (nginx, haproxy): run scripts/test all"]
 async fn waits_watches_and_streams_work_behind_nginx_and_haproxy() -> Result<()> {
     let size = RunSize::from_environment()?;
     let mut proxied = ProxiedCluster::start().await?;

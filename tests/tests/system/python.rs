@@ -100,7 +100,7 @@ pub(crate) fn lay_out(package: &Path) -> Result<()> {
 
 /// `PYTEST_ADDOPTS="-k story -s"` selects tests and shows what they print.
 #[tokio::test]
-#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test all"]
 async fn the_package_passes_its_suite() -> Result<()> {
     // Use slow elections, because the debug build's leader must keep leading beside a worker that
     // spins.
@@ -129,7 +129,7 @@ async fn the_package_passes_its_suite() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test all"]
 async fn guards_in_the_process_honour_a_max_future_statement() -> Result<()> {
     const DAY_MS: u32 = 86_400_000;
     let mut cluster = Cluster::init_nodes(1, &[])?;
@@ -179,14 +179,14 @@ async fn run_unattended(tests: &str) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test all"]
 async fn a_holder_goes_on_after_its_database_fails_over() -> Result<()> {
     let test = "test_holders_go_on_and_replaced_workers_are_refused[standby]";
     run_unattended(&format!("{UNATTENDED}::{test}")).await
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test all"]
 async fn requests_and_tool_calls_are_fenced_by_a_gateway() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let mut python = Python::of(&cluster)?;
@@ -202,7 +202,7 @@ async fn requests_and_tool_calls_are_fenced_by_a_gateway() -> Result<()> {
 /// These tests run in a separate process, because the fixture points every client at its own
 /// cluster.
 #[tokio::test]
-#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test all"]
 async fn the_fixture_gives_users_tests_a_private_cluster() -> Result<()> {
     let mut python = Python::without_cluster()?;
     python.command.env("EPOCHD_BIN", binary("epochd")?);
@@ -216,7 +216,7 @@ async fn the_fixture_gives_users_tests_a_private_cluster() -> Result<()> {
 /// The wheel must not enable tokio's `signal` feature. With it, if a forked child closed its
 /// inherited descriptors and reused their numbers, tokio would read from the child's own sockets.
 #[tokio::test]
-#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test all"]
 async fn the_wheel_is_built_without_tokios_signals() -> Result<()> {
     let mut tree = Command::new(env!("CARGO"));
     tree.args(["tree", "--frozen", "--edges=normal", "--format={p} {f}"]);
@@ -229,7 +229,7 @@ async fn the_wheel_is_built_without_tokios_signals() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test all"]
 async fn the_package_connects_with_tls_files_and_tokens() -> Result<()> {
     let mut cluster = Cluster::init_with_certificates()?.started().await?;
     let mut python = Python::of(&cluster)?;
@@ -245,7 +245,7 @@ async fn the_package_connects_with_tls_files_and_tokens() -> Result<()> {
 
 /// Python installs the tables and writes; Rust replays that write; Python replays Rust's.
 #[tokio::test]
-#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test all"]
 async fn rust_and_python_share_one_sqlite_file() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let folder = tempfile::tempdir()?;
@@ -299,7 +299,7 @@ async fn rust_and_python_share_one_sqlite_file() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test all"]
 async fn a_record_write_that_timed_out_never_undoes_later_ones() -> Result<()> {
     const WORKER: &str = "
 import epochd
@@ -321,7 +321,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test long"]
     async fn workers_go_on_unattended_after_failovers_restores_and_upgrades() -> Result<()> {
         run_unattended(UNATTENDED).await
     }

@@ -18,7 +18,7 @@ async fn run_marked(marks: &str, mut python: Python) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (python, postgres, temporal): run scripts/test system"]
+#[ignore = "needs tools (python, postgres, temporal): run scripts/test all"]
 async fn a_retry_replaces_a_stuck_temporal_activity() -> Result<()> {
     run_marked("not slow", Python::without_cluster()?).await
 }
@@ -27,7 +27,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (python, postgres, temporal, valkey): run scripts/test slow"]
+    #[ignore = "needs tools (python, postgres, temporal, valkey): run scripts/test long"]
     async fn every_fault_leaves_one_effect_on_temporal_celery_and_dbos() -> Result<()> {
         let mut python = Python::without_cluster()?;
         let valkey = installed("valkey/bin/valkey-server")?;

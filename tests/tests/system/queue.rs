@@ -31,7 +31,7 @@ async fn grantees(watch: &mut RawWatch, last: u64) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn waiters_keep_their_order_over_a_failover_and_dead_ones_cost_one_ttl() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let mut watch = RawWatch::of(&cluster, SCOPE).await?;
@@ -73,7 +73,7 @@ async fn cut_off_wait(client: &JsonClient, scope: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_wait_that_was_cut_off_is_resumed_by_its_request_id() -> Result<()> {
     const CLAIMED: &str = "queue/claimed";
     const UNCLAIMED: &str = "queue/unclaimed";
@@ -121,7 +121,7 @@ async fn a_wait_that_was_cut_off_is_resumed_by_its_request_id() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn thousands_of_waits_on_one_connection_block_no_other_call() -> Result<()> {
     /// Many times the number of streams that HTTP/2 servers commonly allow on one connection.
     const WAITS: u64 = 5_056;

@@ -51,7 +51,7 @@ async fn check_one_epoch(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn every_node_repeats_an_answer_that_was_lost_after_the_grant() -> Result<()> {
     let mut cluster = Cluster::init()?;
     let proxies = Proxies::install(&mut cluster)?;
@@ -77,7 +77,7 @@ async fn every_node_repeats_an_answer_that_was_lost_after_the_grant() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_minority_serves_nothing_and_retries_to_it_spend_at_most_one_epoch() -> Result<()> {
     const CONNECTIONS: u64 = 32;
     let retries = setting("EPOCH_RETRIES", 3_200)?;

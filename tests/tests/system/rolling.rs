@@ -4,12 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use epoch_launcher::LocalCluster;
 use epoch_tests::binaries::{binary, last_release};
 use epoch_tests::cluster::{Cluster, number};
 use epoch_tests::grants::JsonGrant;
 use epoch_tests::load::Load;
 use epoch_tests::{eventually, scale};
+use epochctl_drill::launcher::LocalCluster;
 use serde_json::{Value, json};
 
 const BYSTANDERS: usize = 100;
@@ -69,7 +69,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn the_last_release_is_upgraded_and_downgraded_without_an_alarm_or_a_lost_session()
     -> Result<()> {
         let old = last_release()?;
@@ -125,7 +125,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn the_last_release_and_this_version_read_each_others_join_tokens() -> Result<()> {
         let old = last_release()?;
         let new = binary("epochd")?;

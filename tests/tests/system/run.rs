@@ -30,7 +30,7 @@ async fn behind_a_proxy() -> Result<(Shell, Proxies)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_command_gets_the_grant_but_no_secret_and_its_exit_code_is_passed_on() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (job, other) = (RunJob::new(&shell, "job")?, shell.session("other").await?);
@@ -92,7 +92,7 @@ async fn the_command_gets_the_grant_but_no_secret_and_its_exit_code_is_passed_on
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_signal_before_the_command_starts_leaves_no_session_and_no_wait() -> Result<()> {
     let (mut shell, proxies) = behind_a_proxy().await?;
     let job = RunJob::new(&shell, "job")?;
@@ -126,7 +126,7 @@ async fn a_signal_before_the_command_starts_leaves_no_session_and_no_wait() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_restarted_worker_takes_over_the_wait_and_the_scope_of_its_predecessor() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let job = RunJob::new(&shell, "job")?;

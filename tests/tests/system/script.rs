@@ -30,11 +30,11 @@ fn passes(name: &str) -> Result<()> {
 
 scripts! {
     usage,
-    #[ignore = "needs tools (node, chromium): run scripts/test system"]
+    #[ignore = "needs tools (node, chromium): run scripts/test all"]
     browser,
-    #[ignore = "needs tools (cpython, node, postgres): run scripts/test system"]
+    #[ignore = "needs tools (cpython, node, postgres): run scripts/test all"]
     examples,
-    #[ignore = "needs tools (nextest): run scripts/test system"]
+    #[ignore = "needs tools (nextest): run scripts/test all"]
     tiers,
 }
 
@@ -53,17 +53,17 @@ mod packages {
     use super::*;
 
     scripts! {
-        #[ignore = "takes long: run scripts/test packages"]
+        #[ignore = "takes long: run scripts/test long"]
         crates,
-        #[ignore = "needs root and tools (python, kubernetes, helm, compose): run scripts/test packages"]
+        #[ignore = "needs root and tools (python, kubernetes, helm, compose): run scripts/test long"]
         installation,
-        #[ignore = "takes long: run scripts/test packages"]
+        #[ignore = "takes long: run scripts/test long"]
         macos,
-        #[ignore = "needs tools (shell, node, runtimes, postgres, pgbouncer, temporal, valkey): run scripts/test packages"]
+        #[ignore = "needs tools (shell, node, runtimes, postgres, pgbouncer, temporal, valkey): run scripts/test long"]
         runtimes,
-        #[ignore = "needs tools (cargo-semver-checks): run scripts/test packages"]
+        #[ignore = "needs tools (cargo-semver-checks): run scripts/test long"]
         semver,
-        #[ignore = "needs tools (python): run scripts/test packages"]
+        #[ignore = "needs tools (python): run scripts/test long"]
         wheels,
     }
 }

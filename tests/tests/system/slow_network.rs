@@ -32,7 +32,7 @@ async fn one_behind() -> Result<(Cluster, Proxies, u64)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_new_leader_keeps_leading_through_a_long_snapshot_and_resumes_it() -> Result<()> {
     let (mut cluster, proxies, behind) = one_behind().await?;
     for id in cluster.all_but(behind) {
@@ -53,7 +53,7 @@ async fn a_new_leader_keeps_leading_through_a_long_snapshot_and_resumes_it() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_follower_without_progress_is_named_and_catches_up_by_slow_appends() -> Result<()> {
     let (mut cluster, proxies, behind) = one_behind().await?;
     let leader = cluster.leader().await?;

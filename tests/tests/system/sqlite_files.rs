@@ -36,7 +36,7 @@ async fn guard(file: &Path, line: &str) -> Result<ProcessOutput> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_younger_cluster_is_refused_until_the_owner_replaces_the_pin() -> Result<()> {
     let mut own = Cluster::init_nodes(1, &[])?.started().await?;
     let mut younger = Cluster::init_nodes(1, &[])?.started().await?;

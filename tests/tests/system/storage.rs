@@ -16,7 +16,7 @@ use epochd_store::RealFs;
 use epochd_store::snapshot::{self, Snapshots};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_pool_of_a_million_names_is_churned_within_bounds() -> Result<()> {
     let time = Duration::from_secs(setting("EPOCH_CHURN_SECONDS", 3)?);
     // The snapshot threshold is small, so that a short run has several snapshots too.
@@ -74,7 +74,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_node_whose_state_differs_in_one_byte_stops_and_names_the_index() -> Result<()> {
         let mut cluster = Cluster::start().await?;
         let [leader, odd, _] = cluster.roles().await?;

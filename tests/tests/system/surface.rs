@@ -25,7 +25,7 @@ fn assert_fields(document: &Value, names: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn sessions_grants_lists_and_records_have_their_documented_form() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (client, verifier) = (shell.http()?, load::verifier(&shell.cluster).await?);

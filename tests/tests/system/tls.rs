@@ -33,7 +33,7 @@ async fn until_logged(cluster: &Cluster, id: u64, text: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn clients_call_a_follower_over_tls_and_their_mistakes_are_named() -> Result<()> {
     let mut shell = Shell::start(Cluster::init_with_certificates()?).await?;
     let cluster = &shell.cluster;
@@ -91,7 +91,7 @@ async fn clients_call_a_follower_over_tls_and_their_mistakes_are_named() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_peer_listener_accepts_only_nodes_and_the_client_listener_no_node() -> Result<()> {
     let cluster = Cluster::init_with_certificates()?;
     let file = |name: &str| cluster.path().join(name);
@@ -137,7 +137,7 @@ async fn the_peer_listener_accepts_only_nodes_and_the_client_listener_no_node() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn new_certificates_are_used_without_a_restart_and_broken_ones_are_not() -> Result<()> {
     let mut cluster = Cluster::init_with_certificates()?.started().await?;
     let mut other = Cluster::init_with_certificates()?;
@@ -166,7 +166,7 @@ async fn new_certificates_are_used_without_a_restart_and_broken_ones_are_not() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_node_needs_its_own_peer_certificate_to_start() -> Result<()> {
     let mut cluster = Cluster::init()?;
     let [two, three] = [2, 3].map(|id| cluster.folder(id).join("tls"));
@@ -187,7 +187,7 @@ async fn a_node_needs_its_own_peer_certificate_to_start() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn plaintext_is_served_to_other_hosts_only_when_allowed() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?;
     let everywhere = format!("0.0.0.0:{}", client_address(&cluster, 1)?.1);

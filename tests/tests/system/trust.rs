@@ -88,7 +88,7 @@ async fn all_keys_of_a_node_are_retired(cluster: &Cluster, client: &Client) -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn keys_are_rotated_under_load_and_retired_without_the_root_key() -> Result<()> {
     // Set a short `--key-max-age`, because a new key starts signing only after that much time has
     // passed.
@@ -195,7 +195,7 @@ async fn not_ready(client: &JsonClient) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn grants_resume_once_one_node_can_sign_and_only_that_node_is_ready() -> Result<()> {
     let mut cluster = Cluster::init()?;
     for id in cluster.ids() {
@@ -230,7 +230,7 @@ async fn grants_resume_once_one_node_can_sign_and_only_that_node_is_ready() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_lost_key_is_no_signer_while_its_node_cannot_store_another() -> Result<()> {
     let mut cluster = Cluster::init()?;
     for id in [2, 3] {
@@ -279,7 +279,7 @@ async fn until_key_findings(cluster: &Cluster, expected: &[&str]) -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_leader_that_cannot_erase_its_key_drops_it_and_is_reported_until_it_has_another()
 -> Result<()> {
     let mut cluster = Cluster::start().await?;
@@ -322,7 +322,7 @@ async fn add_offered_key(cluster: &Cluster, node: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_lost_key_is_no_signer_while_its_successor_ages() -> Result<()> {
     let mut cluster = Cluster::init()?;
     for id in [2, 3] {
@@ -343,7 +343,7 @@ async fn a_lost_key_is_no_signer_while_its_successor_ages() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn two_retirements_at_once_do_not_count_on_the_lost_key_of_a_stopped_node() -> Result<()> {
     let mut cluster = Cluster::init()?;
     fs::remove_dir_all(cluster.folder(3).join("keys"))?;

@@ -57,21 +57,21 @@ macro_rules! suites {
 }
 
 suites! {
-    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test system"]
+    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test all"]
     grants_are_kept_and_every_kind_of_loss_is_noticed: "test/core";
-    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test system"]
+    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test all"]
     postgresql_refuses_late_writes_on_each_driver:
         "test/postgres/attempts test/postgres/blocks test/postgres/drivers test/postgres/guard";
-    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test system"]
+    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test all"]
     langgraph_checkpoints_are_fenced: "test/langgraph";
-    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test system"]
+    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test all"]
     requests_and_tool_calls_are_fenced_by_a_gateway: "test/gateway";
-    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test system"]
+    #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test all"]
     users_tests_get_a_private_cluster: "test/testing";
-    #[ignore = "needs tools (node): run scripts/test system"]
+    #[ignore = "needs tools (node): run scripts/test all"]
     a_resource_verifies_as_epoch_core_does:
         "test/verifier/example test/verifier/resource test/verifier/vectors";
-    #[ignore = "needs tools (node, postgres, temporal, valkey): run scripts/test system"]
+    #[ignore = "needs tools (node, postgres, temporal, valkey): run scripts/test all"]
     jobs_retries_replace_stuck_attempts: "test/jobs/quick";
 }
 
@@ -95,13 +95,13 @@ mod slow {
     use super::*;
 
     suites! {
-        #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test slow"]
+        #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test long"]
         the_packed_file_works_in_an_empty_folder: "test/packed";
-        #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test slow"]
+        #[ignore = "needs tools (shell, node, postgres, pgbouncer): run scripts/test long"]
         paused_workers_are_refused_by_postgresql: "test/postgres/story";
-        #[ignore = "needs tools (node, postgres, temporal, valkey): run scripts/test slow"]
+        #[ignore = "needs tools (node, postgres, temporal, valkey): run scripts/test long"]
         jobs_are_fenced_in_every_kind_of_redelivery: "test/jobs/slow";
-        #[ignore = "needs tools (node): run scripts/test slow"]
+        #[ignore = "needs tools (node): run scripts/test long"]
         a_verifier_follows_rotations_and_restores: "test/verifier/slow";
     }
 }

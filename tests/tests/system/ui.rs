@@ -60,7 +60,7 @@ async fn both_say(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_page_and_the_command_give_one_verdict_as_nodes_fail() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, follower, other] = cluster.roles().await?;
@@ -103,7 +103,7 @@ async fn the_page_and_the_command_give_one_verdict_as_nodes_fail() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_stream_follows_a_queue_and_its_handover_and_names_stay_text() -> Result<()> {
     const SCOPE: &str = r#"<script>alert("é")</script> & a+b"#;
     const HOLDER: &str = r#""><img src=x onerror='alert(1)'>"#;
@@ -165,7 +165,7 @@ fn acquire_many(session: &str, request_id: u64, scopes: &[String]) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn pages_stay_small_with_the_longest_names_and_streams_are_limited() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let (client, viewer) = (cluster.client(1)?, Viewer::new(&cluster, 1)?);

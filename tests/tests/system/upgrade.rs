@@ -61,7 +61,7 @@ async fn set_limits_and_restart(cluster: &mut Cluster, id: u64, principal: &str)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result<()> {
     let mut cluster = Cluster::init_as(&["--format", "1"])?;
     cluster.arguments = ["--snapshot-log-bytes", "4096"].map(str::to_owned).into();
@@ -132,7 +132,7 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()> {
     let mut cluster = Cluster::init()?;
     for id in cluster.ids() {

@@ -30,7 +30,7 @@ mod slow {
     const VOID: &str = "kept, first incarnation";
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (python, node): run scripts/test slow"]
+    #[ignore = "needs tools (python, node): run scripts/test long"]
     async fn three_verifiers_follow_a_rotation_a_retirement_and_a_restore() -> Result<()> {
         // A new key starts signing after `--key-max-age`.
         let mut cluster = Cluster::init_as(&["--key-max-age", "10s"])?

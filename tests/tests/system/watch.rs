@@ -89,7 +89,7 @@ async fn start_watches(cluster: &Cluster, count: u64) -> Result<JoinSet<Result<u
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn every_watch_delivers_every_event_once_across_failovers() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let mut reference = RawWatch::of(&cluster, PREFIX).await?;
@@ -144,7 +144,7 @@ async fn every_watch_delivers_every_event_once_across_failovers() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_new_watch_on_a_lagging_follower_delivers_nothing_from_before_its_start() -> Result<()> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;

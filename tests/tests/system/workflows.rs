@@ -68,7 +68,7 @@ async fn write_in_rust(cluster: &Cluster, url: &str, handle: &GrantHandle) -> Re
 }
 
 #[tokio::test]
-#[ignore = "needs tools (python, node, postgres, temporal): run scripts/test system"]
+#[ignore = "needs tools (python, node, postgres, temporal): run scripts/test all"]
 async fn the_guides_jobs_lose_nothing() -> Result<()> {
     run_pytest("test_lists.py::test_no_update_is_lost_and_each_action_is_taken_once").await
 }
@@ -77,7 +77,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (python, node, postgres): run scripts/test slow"]
+    #[ignore = "needs tools (python, node, postgres): run scripts/test long"]
     async fn a_grant_passes_from_python_to_typescript_and_rust_and_epochctl_releases_it()
     -> Result<()> {
         let cluster = Cluster::init_nodes(1, &[])?.started();
@@ -118,39 +118,39 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test slow"]
+    #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test long"]
     async fn no_update_is_lost_with_two_python_workers() -> Result<()> {
         run_pytest("test_tallies.py::test_no_update_is_lost[two_python]").await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test slow"]
+    #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test long"]
     async fn no_update_is_lost_with_two_typescript_workers() -> Result<()> {
         run_pytest("test_tallies.py::test_no_update_is_lost[two_typescript]").await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test slow"]
+    #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test long"]
     async fn no_update_is_lost_with_a_worker_in_each_language() -> Result<()> {
         run_pytest("test_tallies.py::test_no_update_is_lost[one_of_each]").await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test slow"]
+    #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test long"]
     async fn planted_bugs_break_the_journals_promises() -> Result<()> {
         run_pytest("test_tallies.py::test_a_planted_bug_is_found").await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test slow"]
+    #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test long"]
     async fn planted_bugs_make_the_guides_jobs_lose_work() -> Result<()> {
         run_pytest("test_lists.py::test_a_planted_bug_is_found").await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (python, uv, node, postgres, temporal): run scripts/test slow"]
+    #[ignore = "needs tools (python, uv, node, postgres, temporal): run scripts/test long"]
     async fn the_last_release_shares_retries_but_no_steps() -> Result<()> {
-        let advice = "EPOCHD_LAST_WHEEL is not set: run scripts/test slow";
+        let advice = "EPOCHD_LAST_WHEEL is not set: run scripts/test long";
         env::var_os("EPOCHD_LAST_WHEEL").context(advice)?;
         run_pytest("test_last_release.py").await
     }

@@ -89,7 +89,7 @@ impl KeepaliveTask {
         Self {
             commands,
             clock: options.clock.clone(),
-            try_ms: epoch_clock::ms(options.attempt_timeout),
+            try_ms: epoch_os::clock::ms(options.attempt_timeout),
             client: Client::over(Arc::clone(&pool), options),
             sessions: BTreeMap::new(),
             schedule: KeepaliveSchedule::default(),
@@ -372,7 +372,7 @@ impl KeepaliveTask {
     /// Stops sending for a while. The pause grows with each consecutive failure.
     fn pause(&mut self, now_ms: u64) {
         let pause = self.pauses.get_or_insert_with(backoff).next();
-        self.resume_ms = now_ms + epoch_clock::ms(pause.unwrap_or(Duration::ZERO));
+        self.resume_ms = now_ms + epoch_os::clock::ms(pause.unwrap_or(Duration::ZERO));
     }
 
     /// Abandons the requests in flight on a stream. They are sent again on another one.

@@ -186,7 +186,7 @@ impl Session {
         };
         client.look_up_endpoints().await?;
         if let Some(acquire) = &mut request.acquire {
-            acquire.first_sent_ms = epoch_clock::unix_ms();
+            acquire.first_sent_ms = epoch_os::clock::unix_ms();
         }
         // Count the lease from the first try, because that try may be the one that opens the
         // session.

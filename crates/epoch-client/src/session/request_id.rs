@@ -51,7 +51,7 @@ impl RequestIds {
     /// A new session numbers its requests from 1. A resumed session starts at the current time in
     /// microseconds, which is above any id that earlier processes used.
     pub(super) fn new(resumed: bool) -> Self {
-        let now_us = u64::try_from(epoch_clock::wall().as_micros()).unwrap_or(1);
+        let now_us = u64::try_from(epoch_os::clock::wall().as_micros()).unwrap_or(1);
         let first = if resumed { now_us } else { 0 };
         Self {
             next: AtomicU64::new(first.max(FIRST_REQUEST_ID)),

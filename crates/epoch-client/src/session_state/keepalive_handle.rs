@@ -145,7 +145,7 @@ mod tests {
     async fn read(commands: &mut KeepaliveCommands<()>) -> (usize, u64) {
         let began = Instant::now();
         let received = commands.receive(&mut Vec::new(), 2).await;
-        (received, epoch_clock::ms(began.elapsed()))
+        (received, epoch_os::clock::ms(began.elapsed()))
     }
 
     #[tokio::test(start_paused = true)]

@@ -388,7 +388,7 @@ impl FakeNode {
             .is_some_and(|theirs| theirs != digest.to_string());
         let answer = v1::KeepAliveResponse {
             session_id: request.session_id,
-            ttl: Some(epoch_proto::duration::from_ms(epoch_clock::ms(TTL))),
+            ttl: Some(epoch_proto::duration::from_ms(epoch_os::clock::ms(TTL))),
             reason: reason.map(|reason| reason.to_string()),
             grants_differ: (script.compares && differs) || script.always_differs,
             ..v1::KeepAliveResponse::default()

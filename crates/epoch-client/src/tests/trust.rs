@@ -5,11 +5,11 @@ mod freeze;
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use epoch_clock::unix_ms;
 use epoch_core::{
     Bundle, BundleKey, Claims, Fence, FirstTerms, GrantHash, RootKey, SignedBundle, SigningKey,
     StatementKind, TextKind, Validity,
 };
+use epoch_os::clock::unix_ms;
 
 use super::*;
 use crate::trust::INTERVAL_MAX;

@@ -7,8 +7,8 @@ mod lookup;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
+use epoch_os::resolver::Resolver;
 use epoch_proto::ClusterName;
-use epoch_resolver::Resolver;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;

@@ -271,7 +271,7 @@ impl Fetcher {
             _ => error.into(),
         })?;
         for statement in &chain.statements {
-            match verifier.adopt_statement(statement, epoch_clock::unix_ms()) {
+            match verifier.adopt_statement(statement, epoch_os::clock::unix_ms()) {
                 Ok(adopted) => newer |= adopted,
                 Err(StatementError::ForTheCluster | StatementError::Expired { .. }) => {}
                 Err(error) => {
@@ -331,5 +331,5 @@ fn name_of(trust: &Trust) -> Option<ClusterName> {
 }
 
 fn now_s() -> u64 {
-    epoch_clock::unix_ms() / 1_000
+    epoch_os::clock::unix_ms() / 1_000
 }

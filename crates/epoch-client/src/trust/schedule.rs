@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use epoch_clock::ms;
+use epoch_os::clock::ms;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 

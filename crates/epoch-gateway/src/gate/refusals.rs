@@ -2,9 +2,9 @@
 //!
 //! No decision depends on these records, so a failure to write one is only logged.
 
-use epoch_clock::unix_ms;
 use epoch_core::{Reason, error_chain};
 use epoch_guard::ledger::{Entry, RefusalRecord};
+use epoch_os::clock::unix_ms;
 use metrics::counter;
 
 use super::{Gate, LOG_TARGET};

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use epoch_clock::unix_ms;
 use epoch_core::{Presented, ProofVerifier, Scope, UsedProof, VerifyError};
 use epoch_guard::ledger::Entry;
+use epoch_os::clock::unix_ms;
 
 use super::Gate;
 use super::action::{Action, Credentials, Target};

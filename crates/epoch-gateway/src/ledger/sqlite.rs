@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use epoch_clock::unix_ms;
 use epoch_guard::ledger::OUTCOME_BYTES_MAX;
 use epoch_guard::sqlite::{GuardError, LedgerBatch, SqliteLedger};
+use epoch_os::clock::unix_ms;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 

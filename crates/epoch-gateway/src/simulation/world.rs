@@ -37,7 +37,7 @@ pub(super) struct State {
 }
 
 pub(super) fn wall_ms() -> u64 {
-    START_S * 1_000 + epoch_clock::ms(simulated::now().unwrap())
+    START_S * 1_000 + epoch_os::clock::ms(simulated::now().unwrap())
 }
 
 impl World {

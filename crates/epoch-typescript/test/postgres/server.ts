@@ -1,5 +1,5 @@
 // A PostgreSQL server of the test's own, and PgBouncer in front of it.
-// The program `launch-postgres` of epoch-launcher runs them. Its `--help` has the commands.
+// The program `launch-postgres` runs them. Its `--help` has the commands.
 
 import { type ChildProcessByStdio, execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';

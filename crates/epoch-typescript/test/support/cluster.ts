@@ -43,7 +43,7 @@ export async function until<T>(probe: () => T | Promise<T>): Promise<NonNullable
 }
 
 /**
- * Claims a block of 20 ports until the process ends, as `Ports` in epoch-launcher does. The ports are below
+ * Claims a block of 20 ports until the process ends, as `Ports` in the drills' launcher does. The ports are below
  * the kernel's ephemeral range, so no other socket takes one before its server listens. They are above 10080,
  * the highest port that browsers and `fetch` refuse.
  */

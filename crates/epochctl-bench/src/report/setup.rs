@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_launcher::{launched, postgres, stdout_of};
+use epochctl_drill::launcher::{launched, postgres, stdout_of};
 use serde::Serialize;
 
 use crate::Settings;

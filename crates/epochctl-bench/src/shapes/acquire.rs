@@ -84,9 +84,9 @@ pub(super) fn start(callers: Vec<impl Caller>, then: Then) -> Result<Load> {
         load.spawn(async move {
             while meter.is_running() {
                 let scope = scopes::fresh();
-                let began = epoch_clock::boot();
+                let began = epoch_os::clock::boot();
                 let held = caller.acquire(scope).await?;
-                let latency = epoch_clock::since(began);
+                let latency = epoch_os::clock::since(began);
                 if then == Then::Release {
                     caller.release(held).await?;
                 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_launcher::wait;
+use epochctl_drill::launcher::wait;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::Settings;
@@ -28,20 +28,22 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
         let mut cluster = Cluster::<S>::start(settings).await?;
         let (_, session) = cluster.client().await?;
         let mut probe = Probe::new(&cluster, session)?;
-        probe.until_granted(epoch_clock::boot() + BEFORE).await?;
+        probe
+            .until_granted(epoch_os::clock::boot() + BEFORE)
+            .await?;
         let leader = cluster.nodes.pid(cluster.leader)?;
         let leader = Pid::from_raw(leader.try_into()?).context("no process id")?;
-        let failed = epoch_clock::boot();
+        let failed = epoch_os::clock::boot();
         kill_process(leader, signal)?;
         while signal == Signal::TERM && cluster.nodes.is_running(cluster.leader)? {
             ensure!(
-                epoch_clock::since(failed) < wait::BOUND,
+                epoch_os::clock::since(failed) < wait::BOUND,
                 "the leader ignores SIGTERM"
             );
-            probe.until_granted(epoch_clock::boot()).await?;
+            probe.until_granted(epoch_os::clock::boot()).await?;
         }
         probe
-            .until_granted(epoch_clock::boot() + SIGNAL_DELAY_MAX)
+            .until_granted(epoch_os::clock::boot() + SIGNAL_DELAY_MAX)
             .await?;
         let gap = probe.longest_gap(failed);
         findings.add(case, [(Figure::GAP, gap.as_secs_f64())]);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use epoch_core::Reason;
-use epoch_launcher::procfs;
+use epochctl_drill::launcher::procfs;
 use futures::future::try_join_all;
 use tokio::task::JoinSet;
 
@@ -144,14 +144,14 @@ async fn repeat(
         let mut saves = Saves::from_now(&cluster.nodes).await?;
         if snapshot.is_empty() {
             let written = leader.clone().snapshot();
-            snapshot.spawn(async { written.await.map(|()| epoch_clock::boot()) });
+            snapshot.spawn(async { written.await.map(|()| epoch_os::clock::boot()) });
         }
-        let began = epoch_clock::boot();
+        let began = epoch_os::clock::boot();
         let window = tokio::select! {
             window = load.window(&gauges, settings.duration_or(2, 8)) => window?,
             Err(error) = saves.keep_counting() => return Err(error),
         };
-        let elapsed = epoch_clock::since(began);
+        let elapsed = epoch_os::clock::since(began);
         let writing = match snapshot.try_join_next() {
             Some(written) => written??.saturating_sub(began).min(elapsed),
             None => elapsed,

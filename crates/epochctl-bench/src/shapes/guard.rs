@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, ensure};
 use epoch_guard::postgres::{self, PostgresGuard, Schema, install_sql};
 use epoch_guard::sqlite::{self, SqliteGuard, SqliteSettings};
-use epoch_launcher::postgres::{LocalPostgres, PostgresOptions, is_installed};
+use epochctl_drill::launcher::postgres::{LocalPostgres, PostgresOptions, is_installed};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use super::verify::{Issued, time_us};
@@ -81,7 +81,7 @@ async fn on_sqlite(settings: &Settings, issued: &Issued) -> Result<[f64; 2]> {
             certificate: issued.certificate.as_str().into(),
             intent: None,
             expected_revision: None,
-            now_ms: epoch_clock::unix_ms(),
+            now_ms: epoch_os::clock::unix_ms(),
         };
         let mut rows = 0;
         guard.write(&mut connection, &write, |transaction| {
@@ -159,20 +159,20 @@ async fn batch(connection: &mut PgConnection, issued: &Issued) -> Result<[(Figur
         .collect();
     let scopes: Vec<_> = grants.iter().map(|(scope, _)| scope.as_str()).collect();
     let guard = PostgresGuard::default();
-    let began = epoch_clock::boot();
+    let began = epoch_os::clock::boot();
     let written = guard.write_many(connection, &grants, async |transaction| {
         let insert = sqlx::query("INSERT INTO guarded SELECT unnest($1), 0").bind(&scopes);
         insert.execute(&mut **transaction).await?;
         let age = sqlx::query_scalar("SELECT date_part('epoch', clock_timestamp() - now())");
         let age_s: f64 = age.fetch_one(&mut **transaction).await?;
-        Ok::<_, sqlx::Error>((age_s, epoch_clock::boot()))
+        Ok::<_, sqlx::Error>((age_s, epoch_os::clock::boot()))
     });
     let (age_s, commit_began) = written.await?;
     let seconds = [
-        (JOB, epoch_clock::since(began).as_secs_f64()),
+        (JOB, epoch_os::clock::since(began).as_secs_f64()),
         (
             LOCKED,
-            age_s + epoch_clock::since(commit_began).as_secs_f64(),
+            age_s + epoch_os::clock::since(commit_began).as_secs_f64(),
         ),
     ];
     Ok(seconds.map(|(figure, seconds)| (figure, seconds * 1e3 / scopes.len() as f64)))

@@ -25,12 +25,12 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
             let last_epoch = Arc::clone(&last_epoch);
             load.spawn(async move {
                 while meter.is_running() {
-                    let began = epoch_clock::boot();
+                    let began = epoch_os::clock::boot();
                     let held = connection.lock(&session, scope.clone()).await?;
                     let epoch = held.epoch;
                     let last = last_epoch.swap(held.epoch, Ordering::SeqCst);
                     ensure!(epoch > last, "epoch {epoch} was granted after {last}");
-                    meter.record(epoch_clock::since(began));
+                    meter.record(epoch_os::clock::since(began));
                     connection.unlock(&session, held).await?;
                 }
                 Ok(())

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use epoch_launcher::wait;
+use epochctl_drill::launcher::wait;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -58,7 +58,7 @@ async fn hold(
 
     sleep(settings.warm_up()).await;
     let before = read()?;
-    let began = epoch_clock::boot();
+    let began = epoch_os::clock::boot();
     if let Ok(early) = timeout(duration, worker.next_line()).await {
         bail!(
             "a worker stopped holding its grants, and printed {:?}",
@@ -66,7 +66,7 @@ async fn hold(
         );
     }
     let after = read()?;
-    let elapsed = epoch_clock::since(began);
+    let elapsed = epoch_os::clock::since(began);
 
     // The worker fails unless it has kept every grant until now.
     worker.stop();

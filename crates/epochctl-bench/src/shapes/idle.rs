@@ -14,10 +14,10 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     let gauges = cluster.gauges()?;
     sleep(settings.rest()).await;
     let before = gauges.cpu_times()?;
-    let began = epoch_clock::boot();
+    let began = epoch_os::clock::boot();
     sleep(settings.duration_or(2, 4)).await;
     let after = gauges.cpu_times()?;
-    let elapsed = epoch_clock::since(began);
+    let elapsed = epoch_os::clock::since(began);
     let used = after
         .into_iter()
         .zip(before)

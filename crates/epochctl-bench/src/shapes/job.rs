@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_launcher::postgres::is_installed;
+use epochctl_drill::launcher::postgres::is_installed;
 use serde_json::json;
 
 use self::database::{Database, SQL};

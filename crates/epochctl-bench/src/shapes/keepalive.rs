@@ -89,7 +89,7 @@ async fn renew<C: Connection>(
     let send = |session: C::Session| {
         let sent = requests.send(session.clone()).ok();
         sent.context("a keepalive stream has closed")?;
-        anyhow::Ok((session, epoch_clock::boot()))
+        anyhow::Ok((session, epoch_os::clock::boot()))
     };
     let mut in_flight: VecDeque<_> = sessions.into_iter().map(send).collect::<Result<_>>()?;
     let unsent = UnboundedReceiverStream::new(unsent);
@@ -97,7 +97,7 @@ async fn renew<C: Connection>(
     while let Some((session, began)) = in_flight.pop_front() {
         let answer = answers.next().await;
         answer.context("a keepalive stream has ended")??;
-        meter.record(epoch_clock::since(began));
+        meter.record(epoch_os::clock::since(began));
         if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
         }

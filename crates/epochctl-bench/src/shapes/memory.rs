@@ -2,7 +2,7 @@
 //! nodes.
 
 use anyhow::{Result, ensure};
-use epoch_launcher::procfs;
+use epochctl_drill::launcher::procfs;
 
 use crate::figure::{Figure, Findings};
 use crate::statistics::counted;

@@ -17,7 +17,7 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
         fill::shared_session(&cluster, count, &mut 0).await?;
         tokio::time::sleep(settings.rest()).await;
         (0..NODES).try_for_each(|node| cluster.nodes.kill(node))?;
-        let began = epoch_clock::boot();
+        let began = epoch_os::clock::boot();
         (0..NODES).try_for_each(|node| cluster.nodes.start(node))?;
         let granted = Probe::new(&cluster, session)?.until_granted(began).await?;
         let time = (Figure::FIRST_GRANT, (granted - began).as_secs_f64());

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use epoch_launcher::wait;
+use epochctl_drill::launcher::wait;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use tokio::time::sleep;
@@ -42,7 +42,7 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     let mut keeping = Load::new()?;
     let connections = cluster.connect(cluster.leader, STREAMS).await?;
     let opening = connections.into_iter().map(async |connection| {
-        let sent = epoch_clock::boot();
+        let sent = epoch_os::clock::boot();
         let open = async |_| connection.clone().open_for(TTL).await;
         // Ignore sessions that fail to open, because etcd refuses some opens on a very slow disk.
         let sessions = join_all((0..SESSIONS_PER_STREAM).map(open)).await;
@@ -70,9 +70,9 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
         let failed = Arc::clone(&failed);
         load.spawn(async move {
             while meter.is_running() {
-                let began = epoch_clock::boot();
+                let began = epoch_os::clock::boot();
                 if connection.acquire(&session, scopes::fresh()).await.is_ok() {
-                    meter.record(epoch_clock::since(began));
+                    meter.record(epoch_os::clock::since(began));
                 } else {
                     failed.fetch_add(1, Ordering::Relaxed);
                     sleep(RETRY_AFTER).await;
@@ -113,7 +113,7 @@ async fn keep<C: Connection>(
 ) -> Result<()> {
     let mut renewed = vec![opened; sessions.len()];
     while meter.is_running() {
-        let sent = epoch_clock::boot();
+        let sent = epoch_os::clock::boot();
         // Keep the request stream open, because some servers end the answer stream when the
         // requests end.
         let requests = stream::iter(sessions.clone()).chain(stream::pending());
@@ -121,15 +121,17 @@ async fn keep<C: Connection>(
         if let Ok(answers) = connection.keep_alive(requests).await {
             let answers: Vec<_> = answers.take(sessions.len()).collect().await;
             for (renewed, answer) in renewed.iter_mut().zip(answers) {
-                if answer.is_ok() && epoch_clock::since(*renewed) < TTL {
+                if answer.is_ok() && epoch_os::clock::since(*renewed) < TTL {
                     *renewed = sent;
                     pause = KEEPALIVE_INTERVAL;
                 }
             }
         }
-        sleep(pause.saturating_sub(epoch_clock::since(sent))).await;
+        sleep(pause.saturating_sub(epoch_os::clock::since(sent))).await;
     }
-    let lapsed = renewed.iter().filter(|at| epoch_clock::since(**at) >= TTL);
+    let lapsed = renewed
+        .iter()
+        .filter(|at| epoch_os::clock::since(**at) >= TTL);
     lost.fetch_add(lapsed.count() as u64, Ordering::Relaxed);
     Ok(())
 }

@@ -6,7 +6,7 @@ mod causes;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use epoch_launcher::{folder, procfs};
+use epochctl_drill::launcher::{folder, procfs};
 
 use super::acquire::{self, Then};
 use crate::figure::{Figure, Findings};
@@ -110,17 +110,17 @@ async fn start_paced(cluster: &Cluster<Epochd>, clients: usize, rate: f64) -> Re
     let spacing = Duration::try_from_secs_f64(1.0 / rate)?;
     let interval = spacing * u32::try_from(clients)?;
     let clients = cluster.batching_callers(clients).await?;
-    let start = epoch_clock::boot();
+    let start = epoch_os::clock::boot();
     for (number, mut caller) in (0..).zip(clients) {
         let meter = load.meter();
         let mut due = start + spacing * number;
         load.spawn(async move {
             while meter.is_running() {
-                if let Some(early) = due.checked_sub(epoch_clock::boot()) {
+                if let Some(early) = due.checked_sub(epoch_os::clock::boot()) {
                     tokio::time::sleep(early).await;
                 }
                 let held = caller.acquire(scopes::fresh()).await?;
-                let latency = epoch_clock::since(due);
+                let latency = epoch_os::clock::since(due);
                 caller.release(held).await?;
                 meter.record(latency);
                 due += interval;

@@ -58,15 +58,15 @@ pub(super) async fn time_us(
     mut operation: impl AsyncFnMut() -> Result<()>,
 ) -> Result<f64> {
     let mut mean_us = async |duration: Duration| {
-        let began = epoch_clock::boot();
+        let began = epoch_os::clock::boot();
         let mut count = 0_u64;
-        while count == 0 || epoch_clock::since(began) < duration {
+        while count == 0 || epoch_os::clock::since(began) < duration {
             operation().await?;
             count += 1;
             // Yield now and then, so that Ctrl-C is noticed even if the operation never waits.
             tokio::task::consume_budget().await;
         }
-        anyhow::Ok(epoch_clock::since(began).as_secs_f64() * 1e6 / count as f64)
+        anyhow::Ok(epoch_os::clock::since(began).as_secs_f64() * 1e6 / count as f64)
     };
     let duration = settings.duration_or(1, 1);
     mean_us(duration / 5).await?;
@@ -78,7 +78,7 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     let cached = &issued.verifier;
     let uncached = issued.verifier.verifier();
     let certificate = issued.certificate.as_str();
-    let now_ms = epoch_clock::unix_ms();
+    let now_ms = epoch_os::clock::unix_ms();
     let first_use = time_us(settings, async || {
         black_box(uncached.verify(black_box(certificate), now_ms)?);
         Ok(())

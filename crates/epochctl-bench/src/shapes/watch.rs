@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use epoch_launcher::wait;
+use epochctl_drill::launcher::wait;
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -64,7 +64,7 @@ async fn start<S: System>(cluster: &Cluster<S>, watchers: usize) -> Result<Load>
                 let all = grants.began.lock();
                 let began = all.get(seen..seen + count);
                 for began in began.context("a watch had more events than there were grants")? {
-                    meter.record(epoch_clock::since(*began));
+                    meter.record(epoch_os::clock::since(*began));
                 }
                 seen += count;
                 grants.deliveries.add_permits(count);
@@ -80,7 +80,7 @@ async fn start<S: System>(cluster: &Cluster<S>, watchers: usize) -> Result<Load>
         while meter.is_running() {
             pace.tick().await;
             let scope = scopes::fresh_under(&prefix);
-            grants.began.lock().push(epoch_clock::boot());
+            grants.began.lock().push(epoch_os::clock::boot());
             connection.acquire(&session, scope).await?;
         }
         // The load ends only when every watcher has had every grant.

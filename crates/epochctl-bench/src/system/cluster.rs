@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use epoch_launcher::wait;
+use epochctl_drill::launcher::wait;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::grpc::Channel;

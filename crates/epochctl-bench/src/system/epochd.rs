@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_client::Client;
-use epoch_launcher::proxy::{Pass, Proxies};
-use epoch_launcher::{LocalCluster, wait};
 use epoch_proto::v1;
+use epochctl_drill::launcher::proxy::{Pass, Proxies};
+use epochctl_drill::launcher::{LocalCluster, wait};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 

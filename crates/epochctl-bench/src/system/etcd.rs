@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result};
-use epoch_launcher::ports::Ports;
-use epoch_launcher::proxy::{Pass, Proxies};
-use epoch_launcher::{launched, stdout_of};
+use epochctl_drill::launcher::ports::Ports;
+use epochctl_drill::launcher::proxy::{Pass, Proxies};
+use epochctl_drill::launcher::{launched, stdout_of};
 use tempfile::TempDir;
 
 pub(crate) use self::connection::EtcdConnection;

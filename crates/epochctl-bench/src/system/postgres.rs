@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_launcher::postgres::{LocalPostgres, PostgresOptions};
-use epoch_launcher::wait;
+use epochctl_drill::launcher::postgres::{LocalPostgres, PostgresOptions};
+use epochctl_drill::launcher::wait;
 use sqlx::postgres::PgArguments;
 use sqlx::query::QueryScalar;
 use sqlx::{Connection as _, PgConnection, Postgres};

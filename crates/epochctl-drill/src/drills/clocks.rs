@@ -1,8 +1,8 @@
 //! In these drills, a node's wall clock is wrong.
 
+use crate::launcher::wait;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::v1::Clock;
-use epoch_launcher::wait;
 
 use crate::own::OwnCluster;
 use crate::run::Run;
@@ -24,7 +24,7 @@ pub(super) async fn jump(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     for (skew_ms, whither) in [
         (10 * 365 * 24 * HOUR_MS, "ten years ahead".to_owned()),
         (
-            -i64::try_from(epoch_clock::unix_ms())?,
+            -i64::try_from(epoch_os::clock::unix_ms())?,
             "back to 1970".to_owned(),
         ),
         (slight, format!("by {} s", slight / 1_000)),

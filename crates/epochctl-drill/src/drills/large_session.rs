@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use crate::launcher::wait;
 use anyhow::{Result, ensure};
 use epoch_client::{Client, v1};
-use epoch_launcher::wait;
 use epoch_proto::duration;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio_util::sync::CancellationToken;

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use crate::launcher::wait;
 use anyhow::Result;
 use epoch_core::Reason;
-use epoch_launcher::wait;
 use tokio_util::sync::CancellationToken;
 
 use crate::load::renew;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use crate::launcher::{eventually, wait};
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_lab::{Event, NodeState};
-use epoch_launcher::{eventually, wait};
 
 use crate::load::TTL;
 use crate::own::OwnCluster;
@@ -185,7 +185,7 @@ pub(super) async fn key_rotated(run: &mut Run, own: &mut OwnCluster) -> Result<(
     own.expect_leader_besides(leader).await?;
     let verified = async {
         let after = session.acquire(&scope, 1, None).await?;
-        let verify = |token| run.caller.trust.verify(token, epoch_clock::unix_ms());
+        let verify = |token| run.caller.trust.verify(token, epoch_os::clock::unix_ms());
         verify(&before.certificate)
             .await
             .context("the old certificate")?;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use crate::launcher::proxy::Pass;
+use crate::launcher::wait;
 use anyhow::{Result, ensure};
 use epoch_lab::NodeState;
-use epoch_launcher::proxy::Pass;
-use epoch_launcher::wait;
 use epoch_proto::v1::epoch_service_client::EpochServiceClient;
 use epoch_proto::v1::{self, GetRequest};
 use tokio::time::timeout;

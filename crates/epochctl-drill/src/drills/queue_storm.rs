@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use crate::launcher::{eventually, wait};
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_core::{Epoch, Reason, Scope};
-use epoch_launcher::{eventually, wait};
 use tokio::task::JoinSet;
 
 use super::maintenance::transfer_to;

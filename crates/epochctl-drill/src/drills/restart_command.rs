@@ -78,12 +78,12 @@ async fn steady(client: &Client) -> Result<Processes> {
 
 /// Fails unless the cluster confirms that grants go on without `node`.
 async fn check_may_stop(client: &Client, node: u64) -> Result<()> {
-    let begun = epoch_clock::boot();
+    let begun = epoch_os::clock::boot();
     loop {
         let status = client.status().await.map_err(|error| error.to_string());
         match status.and_then(|status| may_stop(&status, node)) {
             Ok(()) => return Ok(()),
-            Err(why) if epoch_clock::since(begun) >= CONFIRM_WITHIN => {
+            Err(why) if epoch_os::clock::since(begun) >= CONFIRM_WITHIN => {
                 bail!("it was not restarted, because {why}: see `epochctl status`")
             }
             Err(_passing) => sleep(POLL_INTERVAL).await,
@@ -101,7 +101,7 @@ async fn expect_may_stop(run: &Run, node: u64) -> Result<()> {
 
 /// Waits until `node` has a new process. Fails if any other node has a new process.
 async fn restarted(client: &Client, node: u64, before: &Processes) -> Result<()> {
-    let begun = epoch_clock::boot();
+    let begun = epoch_os::clock::boot();
     loop {
         let members = client
             .members()
@@ -125,11 +125,11 @@ async fn restarted(client: &Client, node: u64, before: &Processes) -> Result<()>
             .iter()
             .any(|member| member.id == node && member.state == "up");
         ensure!(
-            !is_up || epoch_clock::since(begun) < STOP_WITHIN,
+            !is_up || epoch_os::clock::since(begun) < STOP_WITHIN,
             "its old process still runs: {advice}"
         );
         ensure!(
-            epoch_clock::since(begun) < RESTART_WITHIN,
+            epoch_os::clock::since(begun) < RESTART_WITHIN,
             "it is still down: start it"
         );
         sleep(POLL_INTERVAL).await;

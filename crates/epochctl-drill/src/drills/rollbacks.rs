@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::launcher::{eventually, folder, wait};
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_core::{Cursor, Reason};
 use epoch_lab::{Event, NodeState, RestoredBackup};
-use epoch_launcher::{eventually, folder, wait};
 
 use super::maintenance::replace;
 use crate::caller::{HeldGrant, RecordedSession, refusal};
@@ -182,7 +182,7 @@ pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Res
     let scope = run.new_scope("report")?;
     let mut resource = Resource::sqlite(run)?;
     let restored = save(run, &backup).await?;
-    let saved_ms = epoch_clock::unix_ms();
+    let saved_ms = epoch_os::clock::unix_ms();
     let mut holders: Vec<(RecordedSession, HeldGrant)> = Vec::new();
     // In the second restore, the clocks are set behind those of the first restore. So only the root
     // key, and not the time, can show which restore is the later one.
@@ -193,7 +193,7 @@ pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Res
             listings::record(run, true).await?;
             // A restore refuses a clock that is behind the backup.
             wait::until("the backup is old", async || {
-                ensure!(epoch_clock::unix_ms().saturating_add_signed(skew_ms) > saved_ms);
+                ensure!(epoch_os::clock::unix_ms().saturating_add_signed(skew_ms) > saved_ms);
                 Ok(())
             })
             .await?;

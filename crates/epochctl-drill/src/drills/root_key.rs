@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
+use crate::launcher::{eventually, wait};
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::v1;
 use epoch_core::{Bundle, BundleKey, Pins, Reason, RootKey, SignedBundle, SigningKey};
 use epoch_lab::{Event, RestoredBackup};
-use epoch_launcher::{eventually, wait};
 use epochd_enrolment::secrets::random;
 
 use super::rollbacks::save;
@@ -88,7 +88,7 @@ async fn replace(run: &Run, site: &mut Site, old: &RootKey, new: &RootKey) -> Re
     let now_s = current
         .terms()
         .issued_at_s
-        .max(epoch_clock::unix_ms() / 1_000);
+        .max(epoch_os::clock::unix_ms() / 1_000);
     let signed = new.sign_replacement(&current, now_s, current.keys().to_vec())?;
     let bundle = signed.to_text();
     run.client()

@@ -1,9 +1,9 @@
 //! In this drill, the leader's heartbeats get through, but its large log entries do not.
 
+use crate::launcher::proxy::Pass;
+use crate::launcher::wait;
 use anyhow::{Result, ensure};
 use epoch_client::v1;
-use epoch_launcher::proxy::Pass;
-use epoch_launcher::wait;
 use futures::future::try_join_all;
 
 use crate::caller::{HeldGrant, RecordedSession};

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::launcher::wait;
 use anyhow::{Result, bail, ensure};
 use epoch_client::v1;
-use epoch_launcher::wait;
 use epochctl_forming::{Event, Goal, KeyStore, form};
 use epochd_enrolment::BundleTimes;
 use futures::future::try_join;

@@ -32,7 +32,7 @@ impl Pattern {
         let mut trust = Trust::with_pins(examiner.access.pin.clone());
         let (bundles, statements) = examiner.holder.client.bundles(0).await?;
         trust.adopt(&bundles)?;
-        let now_ms = epoch_clock::unix_ms();
+        let now_ms = epoch_os::clock::unix_ms();
         for statement in &statements {
             // A statement that is refused does not concern certificates.
             drop(trust.adopt_statement(statement, now_ms));

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use crate::launcher::wait;
 use anyhow::{Context as _, Result};
 use epoch_client::{Client, v1};
 use epoch_core::{Epoch, Reason, Scope};
-use epoch_launcher::wait;
 use epoch_proto::duration;
 use tokio_util::task::AbortOnDropHandle;
 

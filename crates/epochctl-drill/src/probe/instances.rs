@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use crate::launcher::ports::Ports;
 use anyhow::{Context as _, Result, bail};
 use epoch_lab::RESOURCE_DRILL;
-use epoch_launcher::ports::Ports;
 use rustix::process::Signal;
 use tokio::process::Command;
 

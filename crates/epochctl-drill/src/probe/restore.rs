@@ -28,7 +28,7 @@ impl Backup {
     pub(super) async fn save(examiner: &Examiner<'_>) -> Result<Self> {
         let file = NamedTempFile::new()?;
         download_backup(&examiner.holder.client, file.path()).await?;
-        let saved_ms = epoch_clock::unix_ms();
+        let saved_ms = epoch_os::clock::unix_ms();
         Ok(Self { file, saved_ms })
     }
 }
@@ -50,7 +50,7 @@ async fn across_restore(
     let old = examiner.new_grant().await?;
     examiner.write_rightly(&old).await?;
     examiner.log.step("an old backup is restored");
-    let skew_ms = backup.saved_ms.cast_signed() - epoch_clock::unix_ms().cast_signed();
+    let skew_ms = backup.saved_ms.cast_signed() - epoch_os::clock::unix_ms().cast_signed();
     own.restore_in_place(backup.file.path(), skew_ms)?;
     own.start_all().await?;
     examiner.reconnect().await?;

@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
+use crate::launcher::gateway::LocalGateway;
 use anyhow::{Context as _, Result, ensure};
 use axum::extract::State;
 use axum::routing::post;
 use axum::{Json, Router};
 use epoch_core::Reason;
-use epoch_launcher::gateway::LocalGateway;
 use tokio::sync::Mutex;
 
 use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};

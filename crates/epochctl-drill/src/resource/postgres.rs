@@ -1,10 +1,10 @@
 //! Implements the guarded resource with a private PostgreSQL server. Each operation opens its own
 //! connection.
 
+use crate::launcher::postgres::{LocalPostgres, PostgresOptions};
 use anyhow::Result;
 use epoch_core::{Reason, SignedBundle};
 use epoch_guard::postgres::{PostgresGuard, Schema, Write, WriteError, install_sql};
-use epoch_launcher::postgres::{LocalPostgres, PostgresOptions};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};

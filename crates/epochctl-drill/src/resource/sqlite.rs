@@ -55,7 +55,7 @@ impl SqliteResource {
                 certificate: grant.certificate.as_str().into(),
                 intent: None,
                 expected_revision: None,
-                now_ms: epoch_clock::unix_ms(),
+                now_ms: epoch_os::clock::unix_ms(),
             };
             guard.write(&mut connection, &write, |transaction| {
                 if inside.is_some_and(|inside| inside.send(()).is_ok()) {
@@ -79,7 +79,7 @@ impl SqliteResource {
             &mut self.connect()?,
             &grant.scope,
             token,
-            epoch_clock::unix_ms(),
+            epoch_os::clock::unix_ms(),
         )?;
         Ok(())
     }

@@ -4,10 +4,10 @@ mod settle;
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use crate::supervisor::signals::CaughtSignals;
 use epoch_client::{Client, Error, ErrorKind};
 use epoch_core::{Reason, RequestId, Scope};
 use epoch_proto::v1;
-use epochctl_supervisor::signals::CaughtSignals;
 
 use self::settle::SentAcquire;
 use crate::args::{AcquireFlags, Globals, SessionFlag, remark_if_slip};

@@ -77,7 +77,7 @@ async fn save(cli: &Globals, path: &Path, stale: bool) -> CliResult {
     let is_stdout = target.is_stdout();
     target.write(&bytes)?;
     if stale {
-        let time = times::moment(status.time_ms, epoch_clock::unix_ms());
+        let time = times::moment(status.time_ms, epoch_os::clock::unix_ms());
         remark(format!(
             "this backup may be stale: it has no write after {time}"
         ));
@@ -128,7 +128,7 @@ impl BackupStatus {
             incarnation: state.incarnation().to_string(),
             index: meta.index,
             time_ms: state.now_ms(),
-            age_ms: epoch_clock::unix_ms().saturating_sub(state.now_ms()),
+            age_ms: epoch_os::clock::unix_ms().saturating_sub(state.now_ms()),
             hash: state.hash().to_string(),
             bytes: *bytes,
             sessions: counts.sessions,
@@ -142,7 +142,10 @@ impl BackupStatus {
             ("backup", &path.display()),
             ("cluster", &self.cluster_id),
             ("incarnation", &self.incarnation),
-            ("time", &times::moment(self.time_ms, epoch_clock::unix_ms())),
+            (
+                "time",
+                &times::moment(self.time_ms, epoch_os::clock::unix_ms()),
+            ),
             ("log index", &self.index),
             ("state hash", &self.hash),
             ("bytes", &self.bytes),

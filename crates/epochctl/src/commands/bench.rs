@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::supervisor::signals::CaughtSignals;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::value_parser;
 use epochctl_bench::{Bench, Calls, Packages, Report, Settings, Shape};
-use epochctl_supervisor::signals::CaughtSignals;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 

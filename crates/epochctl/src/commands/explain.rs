@@ -161,7 +161,7 @@ fn origin(claims: &Claims, signers: &Result<Vec<CertificateSigner>, Unverified>)
     let holder = claims.holder().map(Holder::as_str);
     let [issued_ms, expires_ms] =
         [validity.issued_at_s, validity.expires_at_s].map(|s| s.saturating_mul(1_000));
-    let is_expired = expires_ms <= epoch_clock::unix_ms();
+    let is_expired = expires_ms <= epoch_os::clock::unix_ms();
     let mut rows = vec![
         ("scope", claims.scope().to_string()),
         ("epoch", claims.epoch().to_string()),
@@ -265,7 +265,7 @@ impl Fate {
 }
 
 fn when(ms: u64) -> String {
-    times::local_moment(ms, epoch_clock::unix_ms())
+    times::local_moment(ms, epoch_os::clock::unix_ms())
 }
 
 fn section(heading: &str, rows: Rows) -> String {

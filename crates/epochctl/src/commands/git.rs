@@ -1,12 +1,12 @@
 //! `git`: pushes that move a branch and its scope's fence ref in one atomic step.
-//! [`epochctl_git`] does the work. The server's side is `guard git`.
+//! [`crate::git`] does the work. The server's side is `guard git`.
 
 mod push_args;
 
+use crate::git::upkeep::{Converted, FenceRepository};
+use crate::git::{FencedPush, Git, PushOutput, Pusher, Stream, needs_other_repository};
 use epoch_core::ClusterId;
 use epoch_guard::repair::{Ahead, FenceHeight};
-use epochctl_git::upkeep::{Converted, FenceRepository};
-use epochctl_git::{FencedPush, Git, PushOutput, Pusher, Stream, needs_other_repository};
 use serde_json::json;
 
 use self::push_args::GitPushArgs;
@@ -87,7 +87,7 @@ pub(crate) struct RepositoryArg {
 
 impl GitCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
-        before_termination(epochctl_git::terminate_running_git)?;
+        before_termination(crate::git::terminate_running_git)?;
         match self {
             Self::Push { write, push, .. } => fenced_push(cli, write, &push).await,
             Self::Advance { remote, barrier } => advance(cli, remote.as_deref(), &barrier).await,

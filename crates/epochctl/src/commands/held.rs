@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use epochctl_supervisor::{LeaseDeadline, is_abandoned};
+use crate::supervisor::{LeaseDeadline, is_abandoned};
 use serde_json::json;
 
 use crate::args::Globals;

@@ -111,7 +111,7 @@ impl HistoryQuery {
     }
 
     async fn run(self, cli: &Globals) -> CliResult {
-        let now_ms = epoch_clock::unix_ms();
+        let now_ms = epoch_os::clock::unix_ms();
         for (bound, ms) in [("from", self.since_ms()), ("until", self.until_ms())] {
             if let Some(ms) = ms {
                 remark(format!(
@@ -163,17 +163,17 @@ impl HistoryQuery {
         let now_ms = found.list.now_ms;
         // Compare with the later of the cluster's time and this machine's time, so that `--at now`
         // works on a machine whose clock is ahead.
-        if from_ms > now_ms.max(epoch_clock::unix_ms()) {
+        if from_ms > now_ms.max(epoch_os::clock::unix_ms()) {
             let now = times::local(now_ms);
             let message = format!("that time is in the future: the cluster's time is {now}");
             return Err(CliError::usage(message, "check the date and the zone"));
         }
-        let is_ahead = now_ms > epoch_clock::unix_ms() + AHEAD_MS_MAX;
+        let is_ahead = now_ms > epoch_os::clock::unix_ms() + AHEAD_MS_MAX;
         if is_ahead {
             remark(format!(
                 "the cluster's time is {}. Unless this machine's clock is slow, it stands still \
                  until then, and recent grants all carry that time: use --since",
-                times::local_moment(now_ms, epoch_clock::unix_ms())
+                times::local_moment(now_ms, epoch_os::clock::unix_ms())
             ));
         }
         let complete = found.covers(from_ms) && !found.truncated && !self.stale && !is_ahead;

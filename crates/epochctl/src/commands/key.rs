@@ -83,7 +83,7 @@ impl KeyCommand {
 }
 
 fn keys_text(answer: &v1::KeysResponse) -> String {
-    let now_ms = epoch_clock::unix_ms();
+    let now_ms = epoch_os::clock::unix_ms();
     let head = pairs(&[
         ("bundle", &answer.sequence),
         ("expires", &times::moment_s(answer.expires_s, now_ms)),
@@ -137,7 +137,7 @@ async fn bundle(cli: &Globals, after: u64, check: Option<Pins>) -> CliResult {
     // Checking needs the whole chain, because the root key signs only the chain's beginning.
     let first = if check.is_some() { 0 } else { after };
     let chain = SuppliedChain::fetch(&cli.client()?, first).await?;
-    let now_ms = epoch_clock::unix_ms();
+    let now_ms = epoch_os::clock::unix_ms();
     if let Some(pin) = check
         && let Some(newest) = chain.trust(&pin)?.bundle()
         && newest.terms().expires_at_s <= now_ms / 1_000

@@ -88,7 +88,7 @@ impl ProofArgs {
         let certificate = files::read_certificate(&self.certificate)?;
         let thumbprint = key.thumbprint().to_string();
         check_bound_to(&certificate, &thumbprint)?;
-        let now_s = epoch_clock::unix_ms() / 1_000;
+        let now_s = epoch_os::clock::unix_ms() / 1_000;
         let jti = uuid::Uuid::new_v4().to_string();
         let proof = key.proof(&self.method, &self.url, &certificate, now_s, &jti);
         let json = json!({ "proof": proof, "thumbprint": thumbprint });

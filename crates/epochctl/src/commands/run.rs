@@ -1,4 +1,4 @@
-//! `run`: holds a scope while a command runs. [`epochctl_supervisor`] controls the processes.
+//! `run`: holds a scope while a command runs. [`crate::supervisor`] controls the processes.
 
 mod args;
 mod bundles;
@@ -11,9 +11,9 @@ mod steps;
 
 use std::process::ExitCode;
 
+use crate::supervisor::signals::CaughtSignals;
 use epoch_client::Client;
 use epoch_core::Scope;
-use epochctl_supervisor::signals::CaughtSignals;
 
 pub(crate) use self::args::RunArgs;
 use self::command::{interrupted, run_command};

@@ -80,9 +80,10 @@ impl StatementCommand {
                 let seconds = ahead.as_secs();
                 args.sign(cli, StatementKind::MaxFuture { seconds })
             }
-            Self::Check { statement, pin } => {
-                show(cli, &check(&read(statement)?, pin, epoch_clock::unix_ms())?)
-            }
+            Self::Check { statement, pin } => show(
+                cli,
+                &check(&read(statement)?, pin, epoch_os::clock::unix_ms())?,
+            ),
             Self::Put { statement } => {
                 let statement = read(statement)?;
                 let request = v1::PutStatementRequest { statement };
@@ -96,7 +97,7 @@ impl StatementCommand {
 impl StatementArgs {
     fn sign(&self, cli: &Globals, kind: StatementKind) -> CliResult {
         let text = read_root_key(&self.root.root)?
-            .sign_statement(validity(epoch_clock::unix_ms(), self.duration), kind)
+            .sign_statement(validity(epoch_os::clock::unix_ms(), self.duration), kind)
             .map_err(|error| CliError::usage(format!("not signed: {error}"), "check --for"))?;
         cli.printer.result(&json!({ "statement": text }), || &text)
     }
@@ -133,7 +134,7 @@ fn show(cli: &Globals, statement: &Statement) -> CliResult {
         }
     };
     let validity = statement.validity();
-    let now_ms = epoch_clock::unix_ms();
+    let now_ms = epoch_os::clock::unix_ms();
     let text = pairs(&[
         ("kind", &kind),
         ("says", &says),

@@ -83,7 +83,7 @@ fn task_text(state: &v1::TaskState) -> String {
         return "no attempt of this task is known".to_owned();
     }
     let kept_until = state.kept_until_ms.map_or("-".to_owned(), |ms| {
-        times::moment(ms, epoch_clock::unix_ms())
+        times::moment(ms, epoch_os::clock::unix_ms())
     });
     pairs(&[
         ("task", &state.task),

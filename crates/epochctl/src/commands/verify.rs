@@ -57,7 +57,7 @@ pub(crate) struct VerifyArgs {
 
 impl VerifyArgs {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
-        let now_ms = self.now.unwrap_or_else(epoch_clock::unix_ms);
+        let now_ms = self.now.unwrap_or_else(epoch_os::clock::unix_ms);
         let token = files::read_certificate(&self.certificate)?;
         let verifier = match (&self.pin, &self.jwks) {
             (Some(pin), _) => self.pinned_verifier(cli, pin, now_ms).await?,

@@ -1,9 +1,9 @@
 //! `watch`: prints grant events, one a line.
 
+use crate::supervisor::signals::CaughtSignals;
 use epoch_client::{Ending, Error, Event, Watched};
 use epoch_core::{Cursor, Reason, Scope};
 use epoch_proto::v1;
-use epochctl_supervisor::signals::CaughtSignals;
 
 use crate::args::{Globals, remark_if_prefix};
 use crate::escape::shell_word;

@@ -42,7 +42,7 @@ fn text(caller: &v1::WhoAmIResponse) -> String {
             "expires",
             caller
                 .expires_ms
-                .map(|ms| times::moment(ms, epoch_clock::unix_ms())),
+                .map(|ms| times::moment(ms, epoch_os::clock::unix_ms())),
         ),
         (
             "may",

@@ -1,10 +1,10 @@
 //! The exit code, reason and next step for each error of the git guard.
 
+use crate::git::hook::HookError;
+use crate::git::install::InstallError;
+use crate::git::upkeep::UpkeepError;
+use crate::git::{FENCE_REFS, PlanError, PushError, RepositoryError};
 use epoch_core::Reason;
-use epochctl_git::hook::HookError;
-use epochctl_git::install::InstallError;
-use epochctl_git::upkeep::UpkeepError;
-use epochctl_git::{FENCE_REFS, PlanError, PushError, RepositoryError};
 
 use crate::exit::CliError;
 use crate::files;

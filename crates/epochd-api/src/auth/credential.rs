@@ -6,9 +6,9 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, HeaderValue, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use epochd_login::token_hash::{decode_hash, encode_hash, hash_of_token};
-use epochd_login::{JWT_BYTES_MAX, WorkloadToken};
 use epochd_machine::TokenHash;
+use epochd_node::login::token_hash::{decode_hash, encode_hash, hash_of_token};
+use epochd_node::login::{JWT_BYTES_MAX, WorkloadToken};
 use tonic::metadata::AsciiMetadataValue;
 
 const TOKEN_BYTES_MAX: usize = 512;

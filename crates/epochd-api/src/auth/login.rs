@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use epoch_core::{Principal, Reason, SessionId};
 use epoch_proto::v1;
-use epochd_login::LoginRefusal;
 use epochd_machine::State;
 use epochd_node::access::issuer_keys::{COOL_DOWN, KeyAsker};
+use epochd_node::login::LoginRefusal;
 
 use super::access::AccessTarget;
 use super::credential::Credential;

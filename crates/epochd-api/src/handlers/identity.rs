@@ -2,12 +2,12 @@
 
 use epoch_core::trimmed;
 use epoch_proto::v1;
-use epochd_login::{fetch, keys, rule, shared_keys};
 use epochd_machine::commands::{PutIdentityRule, PutIssuerKeys, RemoveIdentityRule};
 use epochd_machine::{
     BoundedList, ClaimMatch, Format, ISSUER_CA_BYTES_MAX, IdentityRule, IdentityText, IdentityView,
     IssuerKeys, IssuerSource, TokenIssuer,
 };
+use epochd_node::login::{fetch, keys, rule, shared_keys};
 
 use crate::auth::access::AccessTarget;
 use crate::context::Api;

@@ -88,7 +88,7 @@ impl Api {
         let label = TokenLabel::parse(&request.label).in_field("label")?;
         let form = "it is not a SHA-256 as base64url without padding; send the token's hash, \
                     never the token";
-        let hash = epochd_login::token_hash::decode_hash(&request.hash)
+        let hash = epochd_node::login::token_hash::decode_hash(&request.hash)
             .ok_or(form)
             .in_field("hash")?;
         let ttl_ms = parse::token_ttl_ms(request.ttl.as_ref())?;

@@ -216,7 +216,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = "needs an optimised build: run scripts/test slow"]
+    #[ignore = "needs an optimised build: run scripts/test long"]
     fn promises_are_kept_within_wider_bounds() {
         let late = ClusterBounds {
             ticks: 4,
@@ -247,7 +247,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = "needs an optimised build: run scripts/test slow"]
+    #[ignore = "needs an optimised build: run scripts/test long"]
     fn the_floor_holds_within_wider_bounds() {
         let checked = check(ForgettingModel {
             ticks: 2,

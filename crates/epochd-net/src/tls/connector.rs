@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll};
 
 use epoch_core::NodeId;
-use epoch_resolver::Resolver;
+use epoch_os::resolver::Resolver;
 use epochd_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
 use epochd_consensus::{ConnectTries, Dialer, Member};
 use futures::stream::{FuturesUnordered, StreamExt as _};

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::login::{LoginRefusal, fetch};
 use epochd_consensus::clock::ticks;
-use epochd_login::{LoginRefusal, fetch};
 use epochd_machine::commands::PutIssuerKeys;
 use epochd_machine::{IssuerKeys, TokenIssuer};
 use tokio::time::{Instant, timeout_at};

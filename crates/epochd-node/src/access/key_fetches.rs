@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use epochd_login::fetch::IssuerCredentials;
+use crate::login::fetch::IssuerCredentials;
 use epochd_machine::{IdentityText, IssuerKey, IssuerKeys};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;

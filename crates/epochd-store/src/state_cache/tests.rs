@@ -518,7 +518,7 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = "needs an optimised build: run scripts/test slow"]
+    #[ignore = "needs an optimised build: run scripts/test long"]
     fn a_save_of_many_changes_is_loaded_too() {
         let mut running = Running::new(2, 60_000);
         running.advance(1);

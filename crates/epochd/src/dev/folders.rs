@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use crate::offline::init::{FirstPorts, InitOptions, create_cluster};
 use anyhow::{Context as _, ensure};
 use epochd_enrolment::git_ignore;
 use epochd_node::bootstrap::BootstrapFile;
-use epochd_offline::init::{FirstPorts, InitOptions, create_cluster};
 use tokio::net::TcpListener;
 
 use crate::listeners::BoundSockets;

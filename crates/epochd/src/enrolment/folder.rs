@@ -14,10 +14,10 @@ use epoch_core::{NodeId, SignedBundle, SigningKey};
 use epochd_consensus::offline::has_been_served;
 use epochd_enrolment::TlsKey;
 use epochd_enrolment::messages::{Founding, MemberKind, PublicKeys};
-use epochd_login::token_hash::decode_hash;
 use epochd_machine::Format;
 use epochd_net::tls::own_keys;
 use epochd_node::bootstrap::{BootstrapFile, FirstOperator, FirstTrust, JoinToken, WAITING};
+use epochd_node::login::token_hash::decode_hash;
 use epochd_store::{FileSystem as _, RealFs};
 
 const PEER_KEY: &str = "peer-key.pem";

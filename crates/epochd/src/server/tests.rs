@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::offline::init::{InitOptions, create_cluster};
 use epoch_core::NodeId;
 use epoch_proto::raft::PingRequest;
 use epoch_proto::raft::peer_service_client::PeerServiceClient;
@@ -13,7 +14,6 @@ use epochd_consensus::{Addresses, ChangeError, Dialer as _, Traffic};
 use epochd_net::connections::{Connections, Http2Limits, serve};
 use epochd_net::tls::{PeerTls, incoming};
 use epochd_node::{Foundation, Node, try_to_serve, use_tiny_bounds};
-use epochd_offline::init::{InitOptions, create_cluster};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;

@@ -65,7 +65,9 @@ impl HistoryArgs {
         let is_given = |text: &&str| !text.trim().is_empty();
         let mut bounds = HistorySettings::default().bounds;
         if let Some(age) = self.max_age.as_deref().filter(is_given) {
-            let age_ms = epoch_proto::duration::parse(age).ok().map(epoch_clock::ms);
+            let age_ms = epoch_proto::duration::parse(age)
+                .ok()
+                .map(epoch_os::clock::ms);
             bounds.age_ms = age_ms
                 .filter(|ms| *ms >= AGE_MS_MIN)
                 .ok_or_else(|| invalid("max_age", age, "at least 10s, such as 90d"))?;

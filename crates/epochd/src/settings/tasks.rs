@@ -35,7 +35,9 @@ impl TaskArgs {
         else {
             return Ok(TaskRetention::default());
         };
-        let ms = epoch_proto::duration::parse(text).ok().map(epoch_clock::ms);
+        let ms = epoch_proto::duration::parse(text)
+            .ok()
+            .map(epoch_os::clock::ms);
         ms.and_then(|ms| TaskRetention::from_ms(ms).ok())
             .ok_or_else(|| SettingsError::TaskRetention(text.to_owned()))
     }

@@ -11,7 +11,7 @@ use super::{Tenants, token};
 use crate::batches::{BATCHED, acquire, waiting};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn each_batched_call_has_its_own_permission_check_and_counts_against_the_rate() -> Result<()>
 {
     let mut tenants = Tenants::start(1).await?;
@@ -54,7 +54,7 @@ async fn each_batched_call_has_its_own_permission_check_and_counts_against_the_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_busy_clients_next_call_has_the_token_that_replaced_its_file() -> Result<()> {
     let mut tenants = Tenants::start(1).await?;
     let file = tenants.cluster.path().join("replaced.token");

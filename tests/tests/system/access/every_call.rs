@@ -193,7 +193,7 @@ async fn all_that_is_stored(tenants: &Tenants) -> Result<Vec<Value>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn every_call_is_denied_alike_whether_or_not_its_subject_exists() -> Result<()> {
     let mut tenants = Tenants::start(3).await?;
     let [existing, missing] = &field_values(&tenants).await?;

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{Tenants, token};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_tenant_is_reported_before_its_limit_stops_it_alone_and_can_clear_up() -> Result<()> {
     let mut tenants = Tenants::start(1).await?;
     let operator = tenants.client(1, "ops")?;

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::Tenants;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_tenant_is_reported_before_its_limit_stops_its_retries_alone_and_nothing_is_forgotten()
 -> Result<()> {
     let mut tenants = Tenants::start(1).await?;

@@ -9,7 +9,7 @@ use super::Tenants;
 use crate::history::grants;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_retry_replaces_only_its_own_principals_attempt() -> Result<()> {
     let mut tenants = Tenants::start(3).await?;
     let [_, follower, _] = tenants.cluster.roles().await?;
@@ -75,7 +75,7 @@ async fn a_retry_replaces_only_its_own_principals_attempt() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_task_and_a_valid_attempt_come_together() -> Result<()> {
     let mut tenants = Tenants::start(1).await?;
     for (task, attempt, field) in [

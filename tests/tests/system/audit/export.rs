@@ -60,7 +60,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn an_export_survives_a_leader_change_and_reports_what_was_pruned() -> Result<()> {
         let cluster = &mut Cluster::start_with(&["--history-max-bytes=1MiB"]).await?;
         let endpoints = &cluster.endpoints();

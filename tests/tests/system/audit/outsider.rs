@@ -16,7 +16,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (go): run scripts/test slow"]
+    #[ignore = "needs tools (go): run scripts/test long"]
     async fn go_agrees_on_leaves_signatures_and_all_roots_and_proofs_of_an_archive() -> Result<()> {
         let archive = fs::read_to_string(SAMPLE)?;
         let head = Head::read(archive.as_bytes())?;

@@ -32,7 +32,7 @@ async fn listen() -> Result<(String, TcpListener)> {
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn no_grant_waits_for_a_witness_and_status_names_one_that_answers_garbage() -> Result<()> {
     let ((hanging, silent), (garbled, listener)) = (listen().await?, listen().await?);
     let router = Router::new().route("/add-checkpoint", post(async |_: String| "<html>\n"));
@@ -63,7 +63,7 @@ async fn no_grant_waits_for_a_witness_and_status_names_one_that_answers_garbage(
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_fork_that_a_witness_reports_is_a_gap_in_the_history() -> Result<()> {
     let (url, listener) = listen().await?;
     let refuse = async |_: String| StatusCode::UNPROCESSABLE_ENTITY;
@@ -134,7 +134,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (litewitness): run scripts/test slow"]
+    #[ignore = "needs tools (litewitness): run scripts/test long"]
     async fn litewitness_cosigns_across_a_leader_change_and_refuses_a_fork() -> Result<()> {
         let folder = tempfile::tempdir()?;
         let (witness, ports) = (Litewitness { folder }, Ports::claim()?);

@@ -60,7 +60,7 @@ fn invalid_requests(session: &str) -> Result<Vec<(&'static str, Bytes)>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn bad_fields_messages_and_methods_are_refused() -> Result<()> {
     let node = HeldScope::start().await?;
     let channel = &channel(node.client.url())?;

@@ -186,7 +186,7 @@ impl HeldScope {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn bad_bodies_values_paths_and_queries_are_refused() -> Result<()> {
     let node = HeldScope::start().await?;
     node.rejects_malformed_bodies().await?;

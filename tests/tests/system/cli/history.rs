@@ -23,7 +23,7 @@ async fn prints(shell: &Shell, line: &str, part: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn one_screen_shows_a_stall_the_takeover_and_the_refused_write() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (_follower, guard) =
@@ -195,7 +195,7 @@ fn altered(token: &str, claim: &str, value: Value) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn explain_names_the_signers_and_the_successor_and_trusts_no_altered_claim() -> Result<()> {
     let mut shell = Shell::with_nodes(3).await?;
     let (a, http) = (shell.session("a").await?, shell.http()?);
@@ -235,7 +235,7 @@ async fn explain_names_the_signers_and_the_successor_and_trusts_no_altered_claim
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn explain_follows_a_grant_through_a_raise_a_rollback_and_a_restore() -> Result<()> {
     let mut shell = Shell::start(Cluster::init_as(&["--format", "2"])?).await?;
     let kept = JsonGrant::acquire(&shell.http()?, "kept")
@@ -308,7 +308,7 @@ async fn lose_a_handover(shell: &mut Shell) -> Result<[Value; 2]> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_reported_rollback_is_a_gap_on_every_node_and_after_a_restart() -> Result<()> {
     let mut shell = Shell::with_nodes(3).await?;
     eventually!(shell.table("status").await?.contains("history since"));

@@ -8,7 +8,7 @@ use epoch_tests::shell::Shell;
 use super::column;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn run_needs_only_a_scope_and_its_messages_speak_of_what_was_typed() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let rival = shell.session("rival").await?;
@@ -38,7 +38,7 @@ async fn run_needs_only_a_scope_and_its_messages_speak_of_what_was_typed() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn with_permissions_the_holder_is_named_only_to_a_caller_who_may_read() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let rival = shell.session("rival").await?;

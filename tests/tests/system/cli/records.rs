@@ -10,7 +10,7 @@ use epoch_tests::wait;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_record_is_put_read_and_deleted_by_its_holder_only() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let session = shell.session("a").await?;
@@ -76,7 +76,7 @@ async fn listed(shell: &Shell, options: &str) -> Result<Vec<serde_json::Value>> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_idle_cluster_shows_no_expired_record_and_keeps_no_row_of_one_time_jobs() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let session = shell.session("a").await?;
@@ -125,7 +125,7 @@ async fn an_idle_cluster_shows_no_expired_record_and_keeps_no_row_of_one_time_jo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn format_3_lists_and_clears_records_and_refuses_the_new_options_by_name() -> Result<()> {
     let mut shell = Shell::start(Cluster::init_single_as(&["--format", "3"])?).await?;
     let session = shell.session("a").await?;

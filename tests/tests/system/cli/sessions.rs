@@ -9,7 +9,7 @@ use epoch_tests::wait;
 use super::column;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn sessions_are_shown_listed_renewed_and_closed() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (a, b) = (shell.session("a").await?, shell.session("b").await?);

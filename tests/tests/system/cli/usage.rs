@@ -9,7 +9,7 @@ use tokio::process::Command;
 const SESSION: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11.42.0";
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_usage_error_exits_with_two_names_its_cause_and_repeats_no_session_id() -> Result<()> {
     // A session id without its last character is malformed, but is still a secret.
     let almost = &SESSION[..SESSION.len() - 1];
@@ -53,7 +53,7 @@ async fn a_usage_error_exits_with_two_names_its_cause_and_repeats_no_session_id(
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn help_and_completion_need_no_cluster_and_a_call_exits_with_six() -> Result<()> {
     for line in [
         "--help",
@@ -76,7 +76,7 @@ async fn help_and_completion_need_no_cluster_and_a_call_exits_with_six() -> Resu
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn epochd_names_what_is_wrong_with_its_command_line() -> Result<()> {
     let empty = tempfile::tempdir()?;
     for (line, cause) in [
@@ -97,7 +97,7 @@ async fn epochd_names_what_is_wrong_with_its_command_line() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_secret_in_place_of_its_files_name_is_not_printed() -> Result<()> {
     let folder = tempfile::tempdir()?;
     std::fs::write(folder.path().join("cert"), "")?;
@@ -164,7 +164,7 @@ async fn a_secret_in_place_of_its_files_name_is_not_printed() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn each_programs_version_names_the_commit_of_its_checkout() -> Result<()> {
     let git = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.git"));
     for program in ["epochd", "epochctl", "epoch-gateway"] {

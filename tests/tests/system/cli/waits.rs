@@ -6,7 +6,7 @@ use epoch_tests::shell::Shell;
 use rustix::process::Signal;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_wait_ends_by_time_out_signal_cancellation_or_grant() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (a, b) = (shell.session("a").await?, shell.session("b").await?);

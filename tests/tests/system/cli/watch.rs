@@ -25,7 +25,7 @@ async fn from_now(shell: &Shell) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_watch_prints_a_line_for_each_event_until_a_signal_or_its_reader_ends_it() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let session = shell.session("a").await?;
@@ -108,7 +108,7 @@ async fn a_signal_ends_a_watch_that_blocks_on_its_output(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_watch_from_before_a_snapshot_says_how_to_catch_up() -> Result<()> {
     let cluster = Cluster::init_nodes(1, &["--snapshot-log-bytes", "4096"])?;
     let mut shell = Shell::start(cluster).await?;

@@ -65,7 +65,7 @@ async fn batches<D: Driver>(setup: &TrustedDatabase) -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn a_batch_is_verified_ahead_and_admits_all_of_its_scopes_or_none() -> Result<()> {
     let setup = TrustedDatabase::start(DatabaseRoute::PgBouncer)?;
     runtime()?.block_on(async {

@@ -12,7 +12,7 @@ use sqlx::{Connection as _, PgConnection};
 use super::example::deliver_bundles;
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_courier_updates_a_guard_that_is_several_bundles_behind() -> Result<()> {
     let (mut cluster, postgres) = tokio::try_join!(Cluster::start(), Postgres::start())?;
     let chain = cluster.epochctl_ok(&["key", "bundle"]).await?;

@@ -57,7 +57,7 @@ async fn at_every_await(
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn a_dropped_write_leaves_no_transaction_open() -> Result<()> {
     let setup = TrustedDatabase::start(DatabaseRoute::Direct)?;
     let (scope, old, new) = setup.grants("dropped")?;
@@ -107,7 +107,7 @@ fn a_dropped_write_leaves_no_transaction_open() -> Result<()> {
 /// A write's future must be `Send`, so that it can be spawned. With async closures, it is easy to
 /// lose that property by accident.
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn a_write_and_the_manuals_example_can_be_spawned() -> Result<()> {
     let setup = TrustedDatabase::start(DatabaseRoute::Direct)?;
     let (scope, old, new) = setup.grants("notes/7")?;

@@ -210,7 +210,7 @@ fn conforms(suite: Suite, ledger: Ledger) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn the_sqlite_ledger_decides_as_the_guards_do() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let path = folder.path().join("ledger.db");
@@ -218,7 +218,7 @@ fn the_sqlite_ledger_decides_as_the_guards_do() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn the_postgresql_ledger_decides_as_the_guards_do() -> anyhow::Result<()> {
     let (suite, runtime) = (suite()?, runtime()?);
     let server = NotesDatabase::start(&suite.pin(), suite.bundle(), DatabaseRoute::PgBouncer)?;

@@ -224,7 +224,7 @@ async fn interface<D: Driver>(setup: &TrustedDatabase) -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn refusals_conflicts_and_mistakes_are_told_apart_with_either_driver() -> Result<()> {
     let setup = TrustedDatabase::start(DatabaseRoute::Direct)?;
     let mut sql = String::new();

@@ -89,31 +89,31 @@ impl Target {
 }
 
 #[test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 fn git_conforms_over_a_path() -> Result<()> {
     Target::Git(Transport::Path).conforms(&["both arrival orders", "changed payload"])
 }
 
 #[test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 fn git_with_the_hook_conforms_over_http() -> Result<()> {
     Target::GitWithHook(Transport::Http).conforms(&["forked epoch", "void incarnation"])
 }
 
 #[test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 fn a_folder_conforms() -> Result<()> {
     Target::Folder.conforms(&["barrier", "replay", "failed write", "crash at every step"])
 }
 
 #[test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 fn a_forced_fence_ref_is_caught() -> Result<()> {
     Target::Git(Transport::Path).catches_a_late_write("fence-forced")
 }
 
 #[test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 fn a_hook_that_accepts_a_non_atomic_push_is_caught() -> Result<()> {
     let (case, symptom) = (
         "ways around the guard",
@@ -123,7 +123,7 @@ fn a_hook_that_accepts_a_non_atomic_push_is_caught() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 fn an_overwritten_pointer_in_a_folder_is_caught() -> Result<()> {
     Target::Folder.catches_a_late_write("pointer-overwritten")
 }
@@ -132,26 +132,26 @@ mod slow {
     use super::*;
 
     #[test]
-    #[ignore = "needs tools (shell): run scripts/test slow"]
+    #[ignore = "needs tools (shell): run scripts/test long"]
     fn git_conforms_over_http() -> Result<()> {
         Target::Git(Transport::Http).conforms(&["barrier", "replay", "failed write"])
     }
 
     #[test]
-    #[ignore = "needs tools (shell): run scripts/test slow"]
+    #[ignore = "needs tools (shell): run scripts/test long"]
     fn git_with_the_hook_conforms_over_a_path() -> Result<()> {
         Target::GitWithHook(Transport::Path)
             .conforms(&["invalid certificates", "ways around the guard"])
     }
 
     #[test]
-    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    #[ignore = "needs tools (shell, s3): run scripts/test long"]
     fn seaweedfs_conforms() -> Result<()> {
         Target::SeaweedFs.conforms(&["barrier", "replay"])
     }
 
     #[test]
-    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    #[ignore = "needs tools (shell, s3): run scripts/test long"]
     fn an_overwritten_pointer_in_seaweedfs_is_caught() -> Result<()> {
         Target::SeaweedFs.catches_a_late_write("pointer-overwritten")
     }

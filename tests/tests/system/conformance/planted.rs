@@ -118,7 +118,7 @@ fn fails(cases: &[&str], sql: &str, bug: Option<GuardBug>, words: &[&str]) -> Re
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn a_compare_outside_the_transaction_fails_the_races() -> Result<()> {
     // The table's triggers would stop this bug by themselves.
     let sql = "SELECT epoch_guard.unprotect('note')";
@@ -132,7 +132,7 @@ fn a_compare_outside_the_transaction_fails_the_races() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn a_strict_comparison_of_epochs_fails_both_arrival_orders() -> Result<()> {
     // The correct guard admits a write if fence <= epoch. This bug demands fence < epoch, so it
     // refuses a holder's second write.
@@ -145,7 +145,7 @@ fn a_strict_comparison_of_epochs_fails_both_arrival_orders() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn an_intent_recorded_after_the_commit_fails_crash_at_every_step() -> Result<()> {
     let sql = "CREATE TABLE late_intent (scope text, intent text, revision text);
         GRANT ALL ON late_intent TO app";
@@ -155,7 +155,7 @@ fn an_intent_recorded_after_the_commit_fails_crash_at_every_step() -> Result<()>
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn a_scope_taken_from_the_certificate_fails_another_scope() -> Result<()> {
     let sql = replaced(
         "IF (claims.scope = scope",
@@ -168,7 +168,7 @@ fn a_scope_taken_from_the_certificate_fails_another_scope() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn a_fence_deleted_with_the_data_fails_deleted_and_recreated_rows() -> Result<()> {
     let sql = "CREATE FUNCTION tidy() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
         BEGIN
@@ -183,7 +183,7 @@ fn a_fence_deleted_with_the_data_fails_deleted_and_recreated_rows() -> Result<()
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn a_refusal_recorded_before_the_rollback_fails_refusal_kept() -> Result<()> {
     let words = ["the refusals kept", "found []"];
     fails(

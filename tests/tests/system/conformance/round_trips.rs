@@ -64,7 +64,7 @@ async fn of_write<D: Driver>(
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn a_write_takes_no_more_round_trips_than_its_driver_needs() -> Result<()> {
     let setup = TrustedDatabase::start(DatabaseRoute::Direct)?;
     let url = setup.server.url();

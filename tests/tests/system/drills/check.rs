@@ -89,7 +89,7 @@ async fn all_fail(kinds: &[Kind], each: usize) -> Result<usize> {
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn histories_of_an_earlier_version_pass() -> Result<()> {
     let samples = Sample::all()?;
     let texts: Vec<_> = samples.iter().map(|it| Edit::of(it).text()).collect();
@@ -98,7 +98,7 @@ async fn histories_of_an_earlier_version_pass() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn every_mutation_that_breaks_a_promise_is_caught_as_that_promise() -> Result<()> {
     let count = all_fail(mutations::KINDS, size(1, 30)?).await?;
     ensure!(count >= size(mutations::KINDS.len(), 1_000)?);
@@ -106,13 +106,13 @@ async fn every_mutation_that_breaks_a_promise_is_caught_as_that_promise() -> Res
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_history_that_shows_too_little_fails() -> Result<()> {
     all_fail(hollow::KINDS, size(1, 6)?).await.map(drop)
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_history_that_is_cut_off_is_incomplete_and_accused_of_nothing() -> Result<()> {
     let (samples, mut random) = (Sample::all()?, seed::rng(0)?);
     let (mut cuts, mut accused) = (0, Vec::new());
@@ -145,7 +145,7 @@ async fn a_history_that_is_cut_off_is_incomplete_and_accused_of_nothing() -> Res
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn stored_histories_of_formats_2_and_3_are_judged_with_their_listings() -> Result<()> {
     for (format, grants) in [(2, 310), (3, 125)] {
         let mut gzip = std::process::Command::new("gzip");
@@ -159,7 +159,7 @@ async fn stored_histories_of_formats_2_and_3_are_judged_with_their_listings() ->
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_stored_resource_drill_without_a_restart_opens_and_is_partial() -> Result<()> {
     let mut gzip = std::process::Command::new("gzip");
     gzip.current_dir(env!("CARGO_MANIFEST_DIR"));

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use super::on_own_cluster;
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn mistakes_are_named_before_anything_starts() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let report = folder.path().join("report.html");
@@ -50,7 +50,7 @@ async fn mistakes_are_named_before_anything_starts() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_interrupted_drill_fails_and_leaves_no_node_and_ignores_the_hosts_settings() -> Result<()>
 {
     for signal in [Signal::TERM, Signal::KILL] {

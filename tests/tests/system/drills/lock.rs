@@ -78,7 +78,7 @@ async fn revoke(cluster: &Cluster, scope: &str) -> Result<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_second_drill_names_the_first_and_one_that_loses_its_lock_stops() -> Result<()> {
     let mut cluster = closed_cluster().await?;
     let firsts = [
@@ -112,7 +112,7 @@ mod slow {
 
     /// This test waits for two leases to expire.
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_restart_that_was_cut_short_keeps_other_drills_out_until_a_revoke() -> Result<()> {
         let mut cluster = closed_cluster().await?;
         for signal in [Signal::KILL, Signal::INT] {

@@ -75,7 +75,7 @@ async fn names(mistakes: &[Mistake]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn nine_mistakes_of_one_resource_are_each_named() -> Result<()> {
     names(&[
         Mistake::BarrierIneffective,
@@ -98,7 +98,7 @@ fn with_commands(out: &Path, commands: &[&str]) -> Result<Command> {
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn commands_that_do_not_work_fail_the_drill_with_their_output() -> Result<()> {
     let (write, read) = ("--write-command=true", "--read-command=echo same");
     for (commands, part) in [
@@ -130,7 +130,7 @@ async fn commands_that_do_not_work_fail_the_drill_with_their_output() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_interrupted_drill_stops_the_resource_and_a_hanging_write() -> Result<()> {
     let (out, folder) = (tempfile::tempdir()?, tempfile::tempdir()?);
     let path = folder.path().to_string_lossy();
@@ -158,7 +158,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (shell): run scripts/test slow"]
+    #[ignore = "needs tools (shell): run scripts/test long"]
     async fn each_other_mistake_is_named_alone() -> Result<()> {
         for mistake in [
             Mistake::FalseSuccess,
@@ -175,7 +175,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (shell): run scripts/test slow"]
+    #[ignore = "needs tools (shell): run scripts/test long"]
     async fn asking_the_cluster_does_not_pass_for_a_fence() -> Result<()> {
         let out = tempfile::tempdir()?;
         let behaviour = Behaviour {
@@ -193,7 +193,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (shell): run scripts/test slow"]
+    #[ignore = "needs tools (shell): run scripts/test long"]
     async fn with_a_running_cluster_and_service_the_verdict_is_partial_and_nothing_stays()
     -> Result<()> {
         let mut cluster = Cluster::start().await?;

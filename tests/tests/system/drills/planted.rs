@@ -67,7 +67,7 @@ macro_rules! bugs {
 }
 
 bugs! {
-    #[ignore = "needs tools (postgres): run scripts/test system"]
+    #[ignore = "needs tools (postgres): run scripts/test all"]
     fence_outside_transaction,
 }
 
@@ -79,7 +79,7 @@ const TESTED_FOR_CONFORMANCE: &[&str] =
     &["fence_forced", "hook_without_atomic", "pointer_overwritten"];
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn every_bug_has_a_test_and_a_row_on_the_page() -> Result<()> {
     let names: BTreeSet<_> = Bug::NAMED
         .iter()
@@ -102,40 +102,40 @@ mod slow {
     use super::*;
 
     bugs! {
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         epoch_without_clock,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         unknown_as_granted,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         retry_reissues,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         wrong_position,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         fence_not_raised,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         keepalive_ignored,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         late_attempt_accepted,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         stuck_attempt_stays,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         leader_without_election,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         grant_before_apply,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         woken_leader_expires,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         snapshot_without_queue,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         history_not_flushed,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         expiry_as_stall,
-        #[ignore = "needs tools (postgres): run scripts/test slow"]
+        #[ignore = "needs tools (postgres): run scripts/test long"]
         old_root_kept,
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    #[ignore = "needs tools (postgres): run scripts/test long"]
     async fn fence_not_raised_in_a_gateway() -> Result<()> {
         is_caught(
             "fence-not-raised",

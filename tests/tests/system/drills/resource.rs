@@ -164,25 +164,25 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node, mysql): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node, mysql): run scripts/test long"]
     async fn the_mysql_recipe_passes() -> Result<()> {
         recipe_passes("MySQL", Kind::Mysql).await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node, mongodb): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node, mongodb): run scripts/test long"]
     async fn the_mongodb_recipe_passes() -> Result<()> {
         recipe_passes("MongoDB", Kind::Mongodb).await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node, valkey): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
     async fn the_valkey_recipe_passes() -> Result<()> {
         recipe_passes("Valkey", Kind::Valkey).await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node, mysql): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node, mysql): run scripts/test long"]
     async fn a_right_resource_passes_beside_two_busy_loops() -> Result<()> {
         let spin = || Subprocess::spawn(Command::new("sh").args(["-c", "while :; do :; done"]));
         let _loops = [spin()?, spin()?];
@@ -190,7 +190,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    #[ignore = "needs tools (postgres): run scripts/test long"]
     async fn the_postgres_guard_passes() -> Result<()> {
         let postgres = Postgres::start().await?;
         postgres.sql("postgres", "CREATE ROLE app LOGIN").await?;
@@ -201,7 +201,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn the_guard_of_a_folder_passes() -> Result<()> {
         drill(
             "the guard of a folder",
@@ -213,19 +213,19 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node, mysql): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node, mysql): run scripts/test long"]
     async fn the_mysql_recipe_serves_workers_and_survives_a_crash() -> Result<()> {
         recipe::serves_and_keeps_its_fences(Kind::Mysql, "innodb_flush_log_at_trx_commit").await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node, mongodb): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node, mongodb): run scripts/test long"]
     async fn the_mongodb_recipe_serves_workers_and_survives_a_crash() -> Result<()> {
         recipe::serves_and_keeps_its_fences(Kind::Mongodb, "start it with --replSet").await
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node, valkey): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
     async fn the_valkey_recipe_serves_workers_and_survives_a_crash() -> Result<()> {
         recipe::serves_and_keeps_its_fences(Kind::Valkey, "set appendfsync to always").await
     }
@@ -234,19 +234,19 @@ mod slow {
         use super::*;
 
         #[tokio::test]
-        #[ignore = "needs tools (shell, python, node, mysql): run scripts/test slow"]
+        #[ignore = "needs tools (shell, python, node, mysql): run scripts/test long"]
         async fn the_mysql_recipe_passes() -> Result<()> {
             passes_as_four_processes(Kind::Mysql).await
         }
 
         #[tokio::test]
-        #[ignore = "needs tools (shell, python, node, mongodb): run scripts/test slow"]
+        #[ignore = "needs tools (shell, python, node, mongodb): run scripts/test long"]
         async fn the_mongodb_recipe_passes() -> Result<()> {
             passes_as_four_processes(Kind::Mongodb).await
         }
 
         #[tokio::test]
-        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test slow"]
+        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
         async fn the_valkey_recipe_passes() -> Result<()> {
             passes_as_four_processes(Kind::Valkey).await
         }
@@ -257,7 +257,7 @@ mod slow {
     macro_rules! on_valkey {
         ($($change:ident: $mistake:literal, $check:literal;)*) => {
             $(#[tokio::test]
-            #[ignore = "needs tools (shell, python, node, valkey): run scripts/test slow"]
+            #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
             async fn $change() -> Result<()> {
                 let expected = Expected::Failed(&[$mistake], &[$check]);
                 with_change(stringify!($change), |script| script, expected).await
@@ -283,7 +283,7 @@ mod slow {
         }
 
         #[tokio::test]
-        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test slow"]
+        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
         async fn eight_shortcuts() -> Result<()> {
             let mistakes = [
                 "fence-forgotten",
@@ -321,21 +321,21 @@ mod slow {
         }
 
         #[tokio::test]
-        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test slow"]
+        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
         async fn a_pause_shows_the_race_between_threads() -> Result<()> {
             let expected = Expected::Failed(&["check-before-transaction"], &[]);
             with_fixed_port("plain_hset", expected).await
         }
 
         #[tokio::test]
-        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test slow"]
+        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
         async fn a_restart_shows_fences_in_memory() -> Result<()> {
             let expected = Expected::Failed(&["fence-in-memory"], &["after a restart"]);
             with_fixed_port("fences_in_memory", expected).await
         }
 
         #[tokio::test]
-        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test slow"]
+        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
         async fn a_race_that_the_process_hides_does_not_pass() -> Result<()> {
             let expected = Expected::Partial(&["one-step", "stored"]);
             with_fixed_port("lock_in_the_process", expected).await
@@ -343,13 +343,13 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node, valkey): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
     async fn processes_that_learn_of_a_restore_late_are_not_blamed() -> Result<()> {
         with_change("three_of_four_lag", |script| script, Expected::Passed).await
     }
 
     #[tokio::test]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_restore_that_gives_a_higher_epoch_leaves_the_verdict_partial() -> Result<()> {
         let (script, expected) = (
             [TRUE_CLOCKS, FOLDER].concat(),
@@ -371,7 +371,7 @@ mod slow {
         macro_rules! on_mysql {
             ($($test:ident,)*) => {
                 $(#[tokio::test]
-                #[ignore = "needs tools (shell, python, node, mysql): run scripts/test slow"]
+                #[ignore = "needs tools (shell, python, node, mysql): run scripts/test long"]
                 async fn $test() -> Result<()> {
                     is_diagnosed(&stringify!($test).replace('_', "-"), Kind::Mysql).await
                 })*
@@ -389,7 +389,7 @@ mod slow {
         }
 
         #[tokio::test]
-        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test slow"]
+        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
         async fn rounded_epoch() -> Result<()> {
             is_diagnosed("rounded-epoch", Kind::Valkey).await
         }

@@ -22,7 +22,7 @@ pub(super) fn drill(cluster: &Cluster, arguments: &[&str]) -> Result<(Command, P
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn with_a_node_down_a_drill_says_so_and_changes_nothing() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, down, _] = cluster.roles().await?;
@@ -48,7 +48,7 @@ async fn with_a_node_down_a_drill_says_so_and_changes_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn nodes_are_restarted_one_at_a_time_and_other_scopes_are_left_alone() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let others = grants::take(&cluster.leader_client().await?, "theirs", 3).await?;
@@ -124,7 +124,7 @@ async fn nodes_are_restarted_one_at_a_time_and_other_scopes_are_left_alone() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_interrupted_storm_closes_its_sessions_and_a_wrong_restart_is_named() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let leader = cluster.leader().await?;
@@ -159,7 +159,7 @@ async fn an_interrupted_storm_closes_its_sessions_and_a_wrong_restart_is_named()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_drills_gateway_gets_its_credentials_and_not_the_hosts_ledger() -> Result<()> {
     let mut cluster = Cluster::init_with_certificates()?.started().await?;
     let hosts_ledger = cluster.path().join("ledger.db");
@@ -188,7 +188,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_drill_says_whose_history_it_could_not_check() -> Result<()> {
         let mut cluster = Cluster::init_as(&["--format", "2"])?.started().await?;
         let text = printed(&cluster, &[]).await?;

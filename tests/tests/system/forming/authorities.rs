@@ -71,7 +71,7 @@ async fn accept_the_thief(hosts: &Hosts) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn new_cas_shut_out_stolen_peer_and_server_keys_while_grants_go_on() -> Result<()> {
     let mut hosts = Hosts::waiting(3).await?;
     hosts.formed("").await?;
@@ -145,7 +145,7 @@ fn age_peer_certificate(hosts: &Hosts) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_expiring_peer_certificate_is_renewed_or_else_the_run_fails() -> Result<()> {
     let mut hosts = Hosts::of(Cluster::init_nodes(1, &[])?, ".").await?;
     age_peer_certificate(&hosts)?;
@@ -190,7 +190,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_lost_keys_folder_is_replaced_as_the_manual_says() -> Result<()> {
         let mut hosts = Hosts::waiting(3).await?;
         let pin = hosts.formed("--name lb.example").await?["pin"].take();
@@ -242,7 +242,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_restore_brings_its_own_peer_ca_into_a_store_that_has_replaced_cas() -> Result<()> {
         let mut hosts = Hosts::waiting(3).await?;
         hosts.formed("--new-ca peer,server").await?;
@@ -299,7 +299,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_node_that_joins_late_in_a_change_starts_under_the_new_peer_ca() -> Result<()> {
         let mut hosts = interrupted_change().await?;
         hosts.wipe(3).await?;
@@ -315,7 +315,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_key_that_was_stolen_during_an_interrupted_change_is_shut_out() -> Result<()> {
         let hosts = interrupted_change().await?;
         steal(&hosts)?;
@@ -326,7 +326,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_change_of_both_cas_continues_after_a_kill_at_each_step() -> Result<()> {
         let hosts = Hosts::waiting(3).await?;
         hosts.formed("").await?;

@@ -45,7 +45,7 @@ impl Sender {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_delivery_works_only_once_on_its_own_disk_and_under_the_secret() -> Result<()> {
     let mut hosts = Hosts::waiting(1).await?;
     let data = hosts.local.folder(1);

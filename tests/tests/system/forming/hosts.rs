@@ -5,11 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_launcher::LocalCluster;
 use epoch_tests::binaries::binary;
 use epoch_tests::cluster::{Cluster, number, text};
 use epoch_tests::command_line::{ProcessOutput, epochctl, run};
 use epoch_tests::eventually;
+use epochctl_drill::launcher::LocalCluster;
 use serde_json::Value;
 use tokio::process::Command;
 

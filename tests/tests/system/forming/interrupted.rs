@@ -73,7 +73,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn forming_and_replacing_continue_after_a_kill_at_each_step() -> Result<()> {
         let mut hosts = Hosts::waiting(3).await?;
         ensure!(kill_after_each_step(&hosts, "").await? > 1);
@@ -86,7 +86,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn three_runs_at_once_agree() -> Result<()> {
         let mut hosts = Hosts::waiting(3).await?;
         let mut pins = BTreeSet::new();
@@ -103,7 +103,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_learner_that_another_command_added_never_lends_its_id() -> Result<()> {
         let mut hosts = Hosts::waiting(3).await?;
         hosts.formed("").await?;

@@ -43,7 +43,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn another_host_takes_a_lost_nodes_place_and_its_holders_certify_again() -> Result<()> {
         let mut hosts = Hosts::waiting(4).await?;
         let formed = form(&hosts, [1, 2, 3], "--key-max-age 2s").await?;
@@ -73,7 +73,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_running_node_is_replaced_and_no_step_takes_a_needed_vote() -> Result<()> {
         let mut hosts = Hosts::waiting(4).await?;
         form(&hosts, [1, 2, 3], "--key-max-age 2s").await?;

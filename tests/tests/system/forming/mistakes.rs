@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use super::hosts::Hosts;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_list_of_endpoints_is_no_node_and_an_operator_is_no_worker() -> Result<()> {
     let mut hosts = Hosts::new(3).await?;
     hosts.start_waiting(1).await?;

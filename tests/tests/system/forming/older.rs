@@ -11,7 +11,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn its_nodes_are_replaced_under_its_own_ca_and_it_is_never_formed_again() -> Result<()> {
         let mut hosts = Hosts::of(Cluster::stored("format-3")?, ".").await?;
         hosts.local.start_all().await?;

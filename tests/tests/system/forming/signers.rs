@@ -27,7 +27,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn nothing_stops_the_only_signer_and_two_wiped_disks_need_a_restore() -> Result<()> {
         let mut hosts = Hosts::waiting(3).await?;
         let formed = hosts.formed("").await?;
@@ -72,7 +72,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_loss_after_a_removal_by_hand_is_healed_and_the_last_signer_is_named() -> Result<()> {
         let mut hosts = Hosts::waiting(3).await?;
         hosts.formed("").await?;

@@ -21,7 +21,7 @@ async fn acquires(hosts: &Hosts, file: &str, scope: &str) -> Result<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_narrowed_worker_loses_the_other_scopes_until_it_is_widened_again() -> Result<()> {
     const TOKEN: &str = "keys/worker-wide.token";
     let hosts = Hosts::waiting(1).await?;
@@ -56,7 +56,7 @@ async fn a_narrowed_worker_loses_the_other_scopes_until_it_is_widened_again() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_worker_whose_token_the_store_has_lost_gets_another_and_keeps_the_first() -> Result<()> {
     let hosts = Hosts::waiting(1).await?;
     hosts.formed("--worker wide=*").await?;
@@ -74,7 +74,7 @@ async fn a_worker_whose_token_the_store_has_lost_gets_another_and_keeps_the_firs
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_scraper_without_a_ca_or_a_token_tells_a_waiting_node_from_a_member() -> Result<()> {
     let hosts = Hosts::waiting(1).await?;
     let [.., admin] = hosts.local.addresses(1)?;

@@ -205,7 +205,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (libfaketime, shell): run scripts/test slow"]
+    #[ignore = "needs tools (libfaketime, shell): run scripts/test long"]
     async fn the_charts_job_keeps_a_cluster_running_for_25_years() -> Result<()> {
         let announced = run_for_25_years(Installation::Chart).await?;
         // The job is ahead of every warning, except where it waits for clients to get a new CA.
@@ -215,7 +215,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (libfaketime, shell): run scripts/test slow"]
+    #[ignore = "needs tools (libfaketime, shell): run scripts/test long"]
     async fn the_commands_that_status_asks_for_keep_a_cluster_running_for_25_years() -> Result<()> {
         let announced = run_for_25_years(Installation::Package).await?;
         // The peer CA is missing here if a run for another certificate has replaced it early.
@@ -229,7 +229,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (libfaketime): run scripts/test slow"]
+    #[ignore = "needs tools (libfaketime): run scripts/test long"]
     async fn a_workstation_with_a_wrong_clock_issues_nothing() -> Result<()> {
         let mut hosts = Hosts::waiting(1).await?;
         hosts.environment = faketime(&hosts).await?;

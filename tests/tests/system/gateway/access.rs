@@ -23,7 +23,7 @@ const TOOLS: &str =
     "mcp = true\nheader_file = 'headers'\nscope_prefix = 'jobs/'\nread_only_tools = 'look'\n";
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_gateways_credential_serves_only_a_holder_of_its_scopes() -> Result<()> {
     let mut site = Site::sqlite().await?;
     site.put("headers", "X-Key: secret\n")?;

@@ -26,7 +26,7 @@ async fn is_refused(site: &Site, grant: &JsonGrant, reason: &str) -> Result<bool
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_ledger_learns_of_a_retired_key_and_a_restore() -> Result<()> {
     let mut site = Site::of(Cluster::init()?).await?.with_postgres().await?;
     let stolen = site.grant("stolen").await?;
@@ -61,7 +61,7 @@ async fn the_ledger_learns_of_a_retired_key_and_a_restore() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_ledger_that_refuses_the_bundles_is_reported_once_and_still_admits() -> Result<()> {
     let mut site = Site::postgres().await?;
     let revoke = "REVOKE EXECUTE ON FUNCTION epoch_guard.import_bundles FROM gateway";
@@ -77,7 +77,7 @@ async fn a_ledger_that_refuses_the_bundles_is_reported_once_and_still_admits() -
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_gateway_is_not_ready_while_its_ledger_lacks_the_pin_that_writes_need() -> Result<()> {
     let mut site = Site::postgres().await?;
     let (cluster, old) = (&site.cluster, site.cluster.pin()?);

@@ -8,7 +8,7 @@ use super::answer::{Call as _, IN_DOUBT};
 use super::site::{BY_PATH, Site};
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_check_asks_as_the_caller_and_takes_no_maintenance_page_for_proof() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let check = "check = { path = '/sent/{intent}', absent_after = '1ms' }";

@@ -12,11 +12,11 @@ use axum::response::Redirect;
 use axum::routing::{any, post};
 use epoch_client::{Error, GatewayLayer, GatewayService, Grant, HolderKey, OpenOptions, Reason};
 use epoch_client::{Step, StepNumber};
-use epoch_launcher::gateway::LocalGateway;
 use epoch_tests::binaries::binary;
 use epoch_tests::cluster::Cluster;
 use epoch_tests::demo::mail_tool::{self, TOOL};
 use epoch_tests::{eventually, wait};
+use epochctl_drill::launcher::gateway::LocalGateway;
 use http::{HeaderMap, Request, Response};
 use reqwest::Body;
 use tokio::net::TcpListener;
@@ -105,7 +105,7 @@ fn reason<T>(result: Result<T, Error>) -> Option<Reason> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_manuals_worker_mails_once_and_stops_when_it_is_replaced() -> Result<()> {
     let (api, mails) = mail_api();
     let mut fixture = Fixture::start(&[], api).await?;
@@ -126,7 +126,7 @@ async fn the_manuals_worker_mails_once_and_stops_when_it_is_replaced() -> Result
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_barrier_waits_for_the_earlier_holders_call() -> Result<()> {
     let (api, mails) = mail_api();
     let mut fixture = Fixture::start(&["--wait=0s"], api).await?;
@@ -157,7 +157,7 @@ async fn a_barrier_waits_for_the_earlier_holders_call() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_redirect_takes_the_certificate_to_no_other_origin() -> Result<()> {
     let seen = Arc::<Mutex<Vec<HeaderMap>>>::default();
     let own = Arc::clone(&seen);
@@ -194,7 +194,7 @@ async fn a_redirect_takes_the_certificate_to_no_other_origin() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn each_request_has_a_fresh_proof_for_the_current_certificate() -> Result<()> {
     let (api, mails) = mail_api();
     let mut fixture = Fixture::start(&["--proof"], api).await?;
@@ -215,7 +215,7 @@ async fn each_request_has_a_fresh_proof_for_the_current_certificate() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_tool_call_carries_certificate_and_proof_and_a_late_one_is_an_error() -> Result<()> {
     let (server, senders) = mail_tool::server();
     let mut fixture = Fixture::start(&["--mcp", "--proof"], server).await?;
@@ -242,7 +242,7 @@ async fn a_tool_call_carries_certificate_and_proof_and_a_late_one_is_an_error() 
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn an_unnamed_write_that_got_no_answer_is_not_sent_again() -> Result<()> {
     let (api, mails) = mail_api();
     let mut fixture = Fixture::start(&[], api).await?;
@@ -262,7 +262,7 @@ async fn an_unnamed_write_that_got_no_answer_is_not_sent_again() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn under_a_task_an_unnamed_write_is_refused() -> Result<()> {
     let (api, mails) = mail_api();
     let mut fixture = Fixture::start(&[], api).await?;
@@ -318,7 +318,7 @@ async fn write_in_two_attempts(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_request_that_has_failed_keeps_the_name_of_its_step() -> Result<()> {
     let (api, mails) = mail_api();
     let mut fixture = Fixture::start(&[], api).await?;
@@ -338,7 +338,7 @@ async fn a_request_that_has_failed_keeps_the_name_of_its_step() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_step_sends_its_unnamed_request_once() -> Result<()> {
     let (api, mails) = mail_api();
     let mut fixture = Fixture::start(&[], api).await?;
@@ -352,7 +352,7 @@ async fn a_step_sends_its_unnamed_request_once() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_step_makes_its_unnamed_tool_call_once() -> Result<()> {
     let (server, senders) = mail_tool::server();
     let mut fixture = Fixture::start(&["--mcp"], server).await?;

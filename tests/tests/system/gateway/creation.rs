@@ -32,7 +32,7 @@ async fn assert_refused(site: &Site, ledger: &str, code: i32, texts: &[&str]) ->
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_host_without_the_ledger_starts_no_gateway_and_no_server() -> Result<()> {
     let mut site = Site::sqlite().await?;
     assert_refused(&site, "", 2, &["no ledger is named", STEP]).await?;
@@ -67,7 +67,7 @@ async fn a_host_without_the_ledger_starts_no_gateway_and_no_server() -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_ledger_at_the_former_default_path_is_pointed_out_and_opens_whole() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let former = site.path(FORMER_DEFAULT);
@@ -83,7 +83,7 @@ async fn a_ledger_at_the_former_default_path_is_pointed_out_and_opens_whole() ->
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_lost_ledger_stops_the_gateway_until_its_operator_creates_another() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let grant = site.grant("a").await?;
@@ -112,7 +112,7 @@ async fn a_lost_ledger_stops_the_gateway_until_its_operator_creates_another() ->
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn no_worker_and_no_command_line_has_the_ledgers_role() -> Result<()> {
     let mut site = Site::postgres().await?;
     let (url, step) = (site.ledger.clone(), "Keep the ledger away from workers");

@@ -180,7 +180,7 @@ pub(super) fn acceptor(own: &Identity, client: &Identity) -> Result<TlsAcceptor>
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn both_sides_have_mutual_tls_and_replaced_files_take_effect() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let (front, worker) = (identity(&site, "front")?, identity(&site, "worker")?);

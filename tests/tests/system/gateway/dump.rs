@@ -12,7 +12,7 @@ const SETTINGS: &str = "upstream_name = 'mail'\nscope = 'mail/1'\nwait = '0s'\n"
 const GUESSED_ID: &str = "task:026ab639c21df8aa80e5789370a9db1b:post:0123456789abcdef:1";
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_released_ledger_replays_its_answers_and_keeps_its_doubt() -> Result<()> {
     let mut site = Site::postgres().await?;
     let postgres = site.postgres.as_ref().context("no PostgreSQL")?;

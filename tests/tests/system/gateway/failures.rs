@@ -210,7 +210,7 @@ async fn an_operator_reopens_any_intent(site: &Site, gateway: &Gateway) -> Resul
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_refusal_of_an_unread_upload_reaches_the_caller() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;

@@ -88,7 +88,7 @@ async fn exchange(gateway: &Gateway, start: &str, filler: &str) -> Result<Messag
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_request_is_refused_or_forwarded_well_framed_under_its_scope() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let (gateway, grant) = (site.gateway(ROUTES).await?, site.grant("r/1").await?);
@@ -152,7 +152,7 @@ fn resident_kib_peak(gateway: &Gateway) -> Result<u64> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_large_or_stalled_body_is_refused_before_its_end_in_bounded_memory() -> Result<()> {
     const MIB: usize = 1 << 20;
     let mut site = Site::sqlite().await?;

@@ -129,7 +129,7 @@ async fn fencing_needs_the_ledger_but_not_the_cluster(mut site: Site) -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn gateways_on_either_ledger_follow_rotated_and_retired_keys() -> Result<()> {
     let ages = ["--key-max-age", "2s", "--bundle-lifetime", "1h"];
     let site = Site::of(Cluster::init_as(&ages)?).await?;
@@ -168,7 +168,7 @@ async fn gateways_on_either_ledger_follow_rotated_and_retired_keys() -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_mere_writer_cannot_use_the_ledger() -> Result<()> {
     let mut site = Site::postgres().await?;
     let postgres = site.postgres.as_ref().context("no PostgreSQL")?;

@@ -6,7 +6,7 @@ use super::answer::{Call as _, SUPERSEDED, UNCERTIFIED};
 use super::site::{BY_PATH, Site};
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_certificate_file_serves_local_programs_but_no_web_page() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let grant = site.grant("a").await?;
@@ -50,7 +50,7 @@ async fn a_certificate_file_serves_local_programs_but_no_web_page() -> Result<()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_read_may_have_an_encoded_slash_unless_a_route_could_fence_it() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let route = "route = [{ methods = 'GET', path = '/run/{job}', scope = '{job}' }]";

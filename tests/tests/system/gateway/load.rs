@@ -264,7 +264,7 @@ async fn run(site: &Site, size: Size, bug: Option<&str>) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn no_write_is_late_repeated_or_forgotten_through_handovers_and_kills() -> Result<()> {
     let size = if setting("EPOCHD_LONG", 0)? == 0 {
         SMALL
@@ -316,7 +316,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    #[ignore = "needs tools (postgres): run scripts/test long"]
     async fn a_planted_forward_before_begin_fails_the_checker() -> Result<()> {
         fails(
             Site::postgres().await?,
@@ -327,7 +327,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    #[ignore = "needs tools (postgres): run scripts/test long"]
     async fn a_planted_loss_of_doubts_at_a_restart_fails_the_checker() -> Result<()> {
         fails(
             Site::postgres().await?,
@@ -338,7 +338,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    #[ignore = "needs tools (postgres): run scripts/test long"]
     async fn a_planted_compare_outside_the_lock_fails_the_checker() -> Result<()> {
         let site = Site::postgres().await?;
         let postgres = site.postgres.as_ref().context("no PostgreSQL")?;

@@ -93,21 +93,21 @@ fn assert_failed_before(response: &Value) {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn tool_calls_are_fenced_over_http_with_json() -> Result<()> {
     let site = Site::sqlite().await?;
     all_cases(Http::start(&site, TOOLS, false).await?, site).await
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn tool_calls_are_fenced_over_http_with_event_streams() -> Result<()> {
     let site = Site::sqlite().await?;
     all_cases(Http::start(&site, TOOLS, true).await?, site).await
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn tool_calls_are_fenced_over_stdio() -> Result<()> {
     let site = Site::sqlite().await?;
     all_cases(Wrapper::start(&site, TOOLS).await?, site).await

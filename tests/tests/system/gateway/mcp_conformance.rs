@@ -55,7 +55,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (mcp-conformance): run scripts/test slow"]
+    #[ignore = "needs tools (mcp-conformance): run scripts/test long"]
     async fn the_same_checks_pass_through_the_gateway_as_without_it() -> Result<()> {
         let mut site = Site::sqlite().await?;
         // Node.js looks for packages beside the script.

@@ -8,7 +8,7 @@ use super::site::Site;
 use crate::monitoring::check_gateway;
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_dashboard_the_alerts_and_the_manual_name_only_what_a_gateway_exports() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let closed = site.port()?;

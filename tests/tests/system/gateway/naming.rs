@@ -172,7 +172,7 @@ async fn a_streamed_answer_says_that_the_step_is_done(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_tool_call_describes_its_block_in_its_meta() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let gateway = site.gateway("mcp = true\nscope = 'tool'").await?;

@@ -12,7 +12,7 @@ use super::answer::{Call as _, IN_DOUBT, UNCERTIFIED};
 use super::site::{BY_PATH, Site};
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn flags_make_one_route_and_metrics_count_its_requests() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let (upstream, pin) = (&site.upstream.url, site.cluster.pin()?);
@@ -64,7 +64,7 @@ async fn flags_make_one_route_and_metrics_count_its_requests() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_file_with_bom_and_crlf_is_reloaded_unless_it_is_wrong() -> Result<()> {
     let mut site = Site::sqlite().await?;
     fs::create_dir(site.path("etc"))?;
@@ -101,7 +101,7 @@ async fn a_file_with_bom_and_crlf_is_reloaded_unless_it_is_wrong() -> Result<()>
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_reload_fails_if_a_flag_hides_the_files_new_pin() -> Result<()> {
     let site = Site::sqlite().await?;
     let (upstream, mut pin) = (&site.upstream.url, site.cluster.pin()?);
@@ -119,7 +119,7 @@ async fn a_reload_fails_if_a_flag_hides_the_files_new_pin() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn sigterm_waits_until_each_call_has_ended_or_timed_out() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let hasty = "route = [{ path = '/hangs', scope = 'hangs', timeout = '1s' }]";
@@ -168,7 +168,7 @@ const WRONG_SETTINGS: &[(&str, &str, &str)] = &[
 ];
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn wrong_settings_are_named_and_exit_with_2() -> Result<()> {
     let mut site = Site::sqlite().await?;
     for case @ (file, flags, cause) in WRONG_SETTINGS {

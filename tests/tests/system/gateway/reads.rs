@@ -99,7 +99,7 @@ async fn a_read_only_tool_raises_the_fence(site: &Site) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn only_the_first_read_of_a_grant_needs_the_ledger() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let gateway = site.gateway(BY_PATH).await?;

@@ -13,7 +13,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_gateway_forwards_once_its_pin_and_its_endpoints_are_right() -> Result<()> {
         let mut site = Site::sqlite().await?;
         let mut other = Cluster::init_nodes(1, &[])?;
@@ -37,7 +37,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_gateway_forwards_once_its_token_may_read() -> Result<()> {
         let mut site = Site::sqlite().await?;
         // A gateway asks the cluster about a grant that is older than its ledger.
@@ -64,7 +64,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    #[ignore = "needs tools (postgres): run scripts/test long"]
     async fn gateways_accept_far_epochs_after_a_statement() -> Result<()> {
         const DAY_MS: u64 = 86_400_000;
         let mut cluster = Cluster::init_single_as(&["--key-max-age=2s"])?;

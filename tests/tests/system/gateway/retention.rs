@@ -4,9 +4,9 @@
 use std::path::Path;
 
 use anyhow::Result;
-use epoch_launcher::folder;
 use epoch_tests::command_line::{Arguments as _, ProcessOutput};
 use epoch_tests::eventually;
+use epochctl_drill::launcher::folder;
 use uuid::Uuid;
 
 use super::answer::Call as _;
@@ -84,7 +84,7 @@ async fn a_grant_that_a_rollback_revives_cannot_write_to_its_forgotten_scope(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_wrong_command_for_a_sqlite_file_names_its_cause() -> Result<()> {
     let mut site = Site::sqlite().await?;
     std::fs::remove_file(&site.ledger)?;

@@ -21,7 +21,7 @@ fn store_ledger(site: &Site, dump: &str) -> Result<()> {
 /// If the digest of a request changed between versions, each retry across an upgrade would be
 /// refused or forwarded again.
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_stored_ledger_replays_its_answers_and_resolves_its_doubt() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let dump = include_str!("../../../samples/ledger-1.sql")
@@ -69,7 +69,7 @@ async fn a_stored_ledger_replays_its_answers_and_resolves_its_doubt() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_job_that_is_retried_across_the_upgrade_from_format_4_has_one_effect() -> Result<()> {
     const CHARGE: &str = "task:0123456789abcdef0123456789abcdef:charge";
     const SETTINGS: &str = "upstream_name = 'api'
@@ -130,7 +130,7 @@ async fn a_job_that_is_retried_across_the_upgrade_from_format_4_has_one_effect()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn streams_uploads_and_redirects_are_forwarded_once() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let gateway = site.gateway(BY_PATH).await?;

@@ -57,7 +57,7 @@ mod slow {
     use super::*;
 
     on_both_ledgers!(
-        #[ignore = "needs tools (python, postgres): run scripts/test slow"]
+        #[ignore = "needs tools (python, postgres): run scripts/test long"]
         each_job_charges_once_under_its_own_key
     );
     async fn each_job_charges_once_under_its_own_key(site: Site) -> Result<()> {
@@ -65,7 +65,7 @@ mod slow {
     }
 
     on_both_ledgers!(
-        #[ignore = "needs tools (python, postgres): run scripts/test slow"]
+        #[ignore = "needs tools (python, postgres): run scripts/test long"]
         each_job_charges_once_under_the_routes_intent
     );
     async fn each_job_charges_once_under_the_routes_intent(site: Site) -> Result<()> {

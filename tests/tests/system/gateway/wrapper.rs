@@ -17,7 +17,7 @@ use super::site::Site;
 const LOST: Option<i32> = Some(124);
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_first_read_of_each_grant_raises_the_fence() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let mut grant = site.grant(SCOPE).await?;
@@ -37,7 +37,7 @@ async fn the_first_read_of_each_grant_raises_the_fence() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn no_read_passes_until_its_barrier_has() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let grant = site.grant(SCOPE).await?;
@@ -86,7 +86,7 @@ async fn assert_recorded(site: &Site) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_revoke_kills_the_agent_and_lets_its_call_end() -> Result<()> {
     for (scopes, is_macos) in [
         (&[SCOPE][..], false),
@@ -116,7 +116,7 @@ async fn a_revoke_kills_the_agent_and_lets_its_call_end() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_call_ends_although_run_is_stopped_or_killed() -> Result<()> {
     for signal in [Signal::STOP, Signal::KILL] {
         let mut site = Site::sqlite().await?;
@@ -144,7 +144,7 @@ async fn a_call_ends_although_run_is_stopped_or_killed() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn run_kills_a_wrapper_that_hangs_past_its_calls_time_limit() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let run = under_run(&site, &[SCOPE], "--timeout 2s")?;
@@ -160,7 +160,7 @@ async fn run_kills_a_wrapper_that_hangs_past_its_calls_time_limit() -> Result<()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn no_call_is_forwarded_once_run_has_reported_the_loss() -> Result<()> {
     let mut site = Site::sqlite().await?;
     // Write only the lease file, to imitate a `run` that has no folder for calls yet.
@@ -174,7 +174,7 @@ async fn no_call_is_forwarded_once_run_has_reported_the_loss() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_call_ends_although_its_client_kills_the_wrappers_group() -> Result<()> {
     let mut site = Site::sqlite().await?;
     site.put("old", &site.grant(SCOPE).await?.certificate)?;

@@ -152,7 +152,7 @@ async fn in_a_copy(root: &Path, setup: &str, push: &mut Command) -> Result<Pushe
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_fenced_push_leaves_what_git_push_leaves() -> Result<()> {
     let (mut shell, folder) = (Shell::with_nodes(1).await?, tempfile::tempdir()?);
     let (a, root) = (Writer::next(&shell, "a").await?, folder.path());

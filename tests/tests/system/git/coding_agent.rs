@@ -29,7 +29,7 @@ const AGENTS: [(&str, i32, bool); 7] = [
 ];
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn the_example_pushes_only_its_branch_and_keeps_unpushed_work() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = GitSite::start(Transport::Path).await?;

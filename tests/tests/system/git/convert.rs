@@ -17,7 +17,7 @@ use crate::writers::pruning::PrunedSite as _;
 const BUNDLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/samples/git-fences-5.bundle");
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_stored_fence_takes_no_push_until_its_owner_converts_it_whole() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let a = Writer::next(&shell, "a").await?;
@@ -68,7 +68,7 @@ async fn a_stored_fence_takes_no_push_until_its_owner_converts_it_whole() -> Res
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_conversion_names_the_refs_that_it_cannot_read() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = GitSite::start(Transport::Path).await?;
@@ -96,7 +96,7 @@ mod slow {
 
     /// Returns the same command for the last release's `epochctl`, with its output as text.
     fn released(command: &Command) -> Result<Command> {
-        let advice = "EPOCHD_LAST_PROGRAMS is not set: run scripts/test slow";
+        let advice = "EPOCHD_LAST_PROGRAMS is not set: run scripts/test long";
         let programs = std::env::var("EPOCHD_LAST_PROGRAMS").context(advice)?;
         let command = command.as_std();
         let mut old = Command::new(Path::new(&programs).join("epochctl"));
@@ -113,7 +113,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell): run scripts/test slow"]
+    #[ignore = "needs tools (shell): run scripts/test long"]
     async fn a_hook_and_pushers_of_the_last_release_work_or_name_the_upgrade_step() -> Result<()> {
         let mut shell = Shell::with_nodes(1).await?;
         let site = GitSite::start(Transport::Path).await?;
@@ -163,7 +163,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell): run scripts/test slow"]
+    #[ignore = "needs tools (shell): run scripts/test long"]
     async fn a_pusher_of_the_last_release_obeys_a_floor_that_was_pushed_as_a_tag() -> Result<()> {
         let mut shell = Shell::with_nodes(1).await?;
         let site = GitSite::start(Transport::Path).await?;

@@ -14,7 +14,7 @@ use crate::writers::pruning::{PRUNE, PrunedSite as _};
 use crate::writers::{SCOPE, Site as _, Writer, succeeds};
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_hook_that_checks_out_every_pushed_ref_keeps_the_deployed_files() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for site in [
@@ -54,7 +54,7 @@ async fn a_hook_that_checks_out_every_pushed_ref_keeps_the_deployed_files() -> R
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_push_that_is_too_old_for_the_fences_list_has_an_unknown_outcome() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = GitSite::start(Transport::Path).await?;

@@ -12,7 +12,7 @@ use super::site::GitSite;
 use crate::writers::{SCOPE, Site as _, Writer, is_superseded};
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn rules_are_added_and_dropped_and_the_fences_outlive_the_guard() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = GitSite::start(Transport::Path).await?;
@@ -78,7 +78,7 @@ async fn rules_are_added_and_dropped_and_the_fences_outlive_the_guard() -> Resul
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn the_hook_learns_a_rotated_key_from_pushers() -> Result<()> {
     let mut shell = Shell::start(Cluster::init_as(&["--key-max-age", "1s"])?).await?;
     let site = GitSite::guarded(&shell, Transport::Http).await?;

@@ -26,7 +26,7 @@ fn variants() -> Result<impl Iterator<Item = (Transport, &'static [&'static str]
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_late_push_is_refused_without_the_hook() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for (first, (transport, flags)) in variants()?.enumerate() {
@@ -38,7 +38,7 @@ async fn a_late_push_is_refused_without_the_hook() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_late_push_is_refused_even_after_the_hook_has_accepted_it() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for (first, (transport, flags)) in variants()?.enumerate() {
@@ -59,7 +59,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (shell): run scripts/test slow"]
+    #[ignore = "needs tools (shell): run scripts/test long"]
     async fn a_barrier_fails_while_a_paused_push_has_the_refs_locked() -> Result<()> {
         let mut shell = Shell::with_nodes(1).await?;
         let site = GitSite::start(Transport::Path).await?;
@@ -81,7 +81,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell): run scripts/test slow"]
+    #[ignore = "needs tools (shell): run scripts/test long"]
     async fn a_replaced_holder_that_wins_every_race_cannot_starve_the_barrier() -> Result<()> {
         let mut shell = Shell::with_nodes(1).await?;
         let site = GitSite::guarded(&shell, Transport::Path).await?;

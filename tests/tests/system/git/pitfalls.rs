@@ -12,7 +12,7 @@ use super::site::{GitPoint, GitSite, fence_ref};
 use crate::writers::{Site as _, Writer, succeeds};
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_ref_that_the_server_drops_from_an_atomic_push_is_an_error() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (site, a) = (
@@ -38,7 +38,7 @@ async fn a_ref_that_the_server_drops_from_an_atomic_push_is_an_error() -> Result
 /// The server must move the branch before the fence. In this order, if it is paused between the two
 /// renames, it still has the fence locked.
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn the_server_moves_an_existing_branch_before_the_fence() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let a = Writer::next(&shell, "a").await?;
@@ -60,7 +60,7 @@ async fn the_server_moves_an_existing_branch_before_the_fence() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_retry_does_not_push_what_was_committed_meanwhile() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (site, a) = (

@@ -31,7 +31,7 @@ async fn both_sites(shell: &Shell) -> Result<[GitSite; 2]> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_first_push_that_sleeps_through_a_prune_is_refused() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for first in pruning::FIRST_REQUESTS {
@@ -43,7 +43,7 @@ async fn a_first_push_that_sleeps_through_a_prune_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn an_intent_ends_at_the_repositorys_age() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for site in both_sites(&shell).await? {
@@ -53,7 +53,7 @@ async fn an_intent_ends_at_the_repositorys_age() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_fence_that_moves_during_the_prune_stays() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for site in both_sites(&shell).await? {
@@ -81,7 +81,7 @@ async fn a_fence_that_moves_during_the_prune_stays() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn the_hook_lets_no_holder_remove_a_fence_or_the_floors() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = GitSite::guarded(&shell, Transport::Http).await?;

@@ -23,7 +23,7 @@ async fn add_refs_of_each_kind(site: &GitSite) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_clone_that_saw_a_higher_fence_refuses_after_the_server_loses_it() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let a = Writer::next(&shell, "a").await?;
@@ -59,7 +59,7 @@ async fn a_clone_that_saw_a_higher_fence_refuses_after_the_server_loses_it() -> 
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_late_push_moves_no_ref_of_any_kind() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for site in [
@@ -86,7 +86,7 @@ async fn a_late_push_moves_no_ref_of_any_kind() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn the_hook_refuses_all_refs_of_a_plain_push_or_none() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = GitSite::guarded(&shell, Transport::Path).await?;

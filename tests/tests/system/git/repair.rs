@@ -26,7 +26,7 @@ async fn repair_after(rival: &Shell) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_forged_fence_is_never_pruned_and_its_owner_replaces_it() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let mut rival = rival_of(&shell).await?;
@@ -88,7 +88,7 @@ async fn a_forged_fence_is_never_pruned_and_its_owner_replaces_it() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_floor_that_a_thief_has_raised_is_replaced() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let mut rival = rival_of(&shell).await?;

@@ -150,7 +150,7 @@ async fn repeat(a: &Writer<'_>, case: Case, is_older: bool) -> Result<ProcessOut
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_push_that_asks_for_more_than_its_intent_did_is_refused() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let a = Writer::next(&shell, "a").await?;
@@ -166,7 +166,7 @@ async fn a_push_that_asks_for_more_than_its_intent_did_is_refused() -> Result<()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_push_that_asks_for_nothing_more_is_a_replay() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let a = Writer::next(&shell, "a").await?;
@@ -183,7 +183,7 @@ async fn a_push_that_asks_for_nothing_more_is_a_replay() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_successors_clone_finds_the_details_and_a_replay_sets_its_upstream() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = prepared(GitSite::guarded(&shell, Transport::Path).await?).await?;

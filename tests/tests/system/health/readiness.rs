@@ -83,7 +83,7 @@ async fn replace_step_by_step(mut cluster: Cluster) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn only_voters_are_ready_and_two_are_not_healthy() -> Result<()> {
     replace_step_by_step(Cluster::init()?).await
 }
@@ -129,13 +129,13 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_node_that_is_behind_forwards_but_is_neither_ready_nor_a_successor() -> Result<()> {
         fall_behind(Cluster::init()?).await
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_learner_that_falls_behind_by_a_few_large_entries_is_not_promoted() -> Result<()> {
         let mut cluster = Cluster::start().await?;
         let learner = cluster.join().await?;
@@ -160,7 +160,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn readiness_does_not_flap_under_load_on_slow_disks_and_links() -> Result<()> {
         let mut cluster = Cluster::init()?;
         cluster.make_bendable()?;
@@ -193,7 +193,7 @@ mod slow {
     /// The link is so slow that resending one full append would outlast its time-out, and the
     /// cluster would never serve.
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_new_leader_resends_nothing_to_followers_that_have_caught_up() -> Result<()> {
         let mut cluster = Cluster::init()?;
         let proxies = Proxies::install_between(&mut cluster)?;
@@ -208,7 +208,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_broken_link_between_followers_is_found_and_holds_up_a_restart() -> Result<()> {
         let mut cluster = Cluster::init()?;
         let proxies = Proxies::install_between(&mut cluster)?;
@@ -236,13 +236,13 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn a_half_done_replacement_shows_on_the_folders_of_the_release() -> Result<()> {
         replace_step_by_step(upgraded(3).await?).await
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn a_node_is_found_behind_under_a_leader_of_the_release() -> Result<()> {
         fall_behind(of_the_release(3)?).await
     }

@@ -39,7 +39,7 @@ async fn ask_and_stop(mut cluster: Cluster) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_node_may_stop_only_while_grants_go_on_without_it() -> Result<()> {
     ask_and_stop(Cluster::start().await?).await
 }
@@ -79,7 +79,7 @@ async fn fill_the_third_disk(cluster: &mut Cluster) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn no_voter_may_stop_or_leave_while_anothers_disk_is_full() -> Result<()> {
     let mut cluster = Cluster::init()?;
     fill_the_third_disk(&mut cluster).await?;
@@ -92,7 +92,7 @@ async fn no_voter_may_stop_or_leave_while_anothers_disk_is_full() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn no_voter_may_stop_once_an_idle_disk_hangs() -> Result<()> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;
@@ -106,13 +106,13 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn nodes_of_the_release_are_judged_too() -> Result<()> {
         ask_and_stop(crate::health::of_the_release(3)?.started().await?).await
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds and tools (shell): run scripts/test slow"]
+    #[ignore = "needs release builds and tools (shell): run scripts/test long"]
     async fn a_full_disk_of_the_release_is_noticed_too() -> Result<()> {
         fill_the_third_disk(&mut crate::health::of_the_release(3)?).await
     }

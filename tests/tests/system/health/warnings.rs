@@ -183,25 +183,25 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn the_leader_names_a_peer_whose_disk_is_nearly_full() -> Result<()> {
         fill_disks(Cluster::init()?).await
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn backups_stop_before_they_fill_the_data_disk_and_status_says_so() -> Result<()> {
         crowd_the_backups(Cluster::init_nodes(1, &[])?).await
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn an_expiring_token_is_reported_until_it_has_a_successor() -> Result<()> {
         age_a_token(Cluster::init_nodes(1, &[])?).await
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn the_chain_of_bundles_fills_until_the_root_key_restarts_it() -> Result<()> {
         lengthen_the_chain(Cluster::init_nodes(1, &[])?).await
     }
@@ -211,7 +211,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn each_warning_works_on_the_folders_of_the_release() -> Result<()> {
         fill_disks(upgraded(3).await?).await?;
         age_a_token(upgraded(1).await?).await?;

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::grants;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_dead_holder_a_stalled_one_and_one_in_a_backup_are_told_apart() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let client = cluster.client(1)?;

@@ -67,7 +67,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_cached_token_is_verified_once() -> Result<()> {
         let mut rig = IdentityRig::start(1, &[]).await?;
         let (jwt, plain) = (rig.token(json!({}))?, token_hash("any"));

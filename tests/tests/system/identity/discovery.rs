@@ -10,7 +10,7 @@ use super::issuer::{DISCOVERY, KEYS};
 use super::{IdentityRig, JwtSigner, LocalIssuer, says};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_faulty_issuer_is_named_and_blocks_no_other_call() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     let (issuer, elsewhere) = (
@@ -57,7 +57,7 @@ async fn a_faulty_issuer_is_named_and_blocks_no_other_call() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_nodes_token_goes_only_to_its_issuer_under_its_own_ca() -> Result<()> {
     let (issuer, folder) = (LocalIssuer::start(true).await?, tempfile::tempdir()?);
     fs::write(folder.path().join("token"), "of-the-node\r\n")?;
@@ -79,7 +79,7 @@ async fn a_nodes_token_goes_only_to_its_issuer_under_its_own_ca() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_clouds_issuer_is_asked_without_the_token_of_the_nodes_service_account() -> Result<()> {
     let (cloud, api_server) = (
         LocalIssuer::start(true).await?,
@@ -111,7 +111,7 @@ async fn a_clouds_issuer_is_asked_without_the_token_of_the_nodes_service_account
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_follower_learns_a_new_key_and_forgets_the_withdrawn_one() -> Result<()> {
     let mut rig = IdentityRig::start(3, &[]).await?;
     let [_, follower, _] = rig.cluster.roles().await?;
@@ -152,7 +152,7 @@ async fn fetch_again(rig: &IdentityRig, session: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_damaged_a_lagging_or_an_overtaken_answer_changes_no_key() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     let key = JwtSigner::new("ES256", "second")?;
@@ -195,7 +195,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_withdrawn_key_stops_working_although_no_new_one_is_presented() -> Result<()> {
         let mut rig = IdentityRig::start(1, &[]).await?;
         let token = rig.token(json!({}))?;

@@ -58,7 +58,7 @@ async fn renewed(grant: &Grant) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_lease_a_watch_a_wait_and_a_run_outlive_their_token_and_its_key() -> Result<()> {
     let mut rig = IdentityRig::start(3, &[]).await?;
     let first = rig.token(json!({"exp": now_s() + 8}))?;
@@ -96,7 +96,7 @@ async fn a_lease_a_watch_a_wait_and_a_run_outlive_their_token_and_its_key() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_key_that_is_replaced_under_its_id_fails_no_call() -> Result<()> {
     let second = JwtSigner::new("ES256", "first")?;
     let mut rig = IdentityRig::start(1, &[]).await?;
@@ -111,7 +111,7 @@ async fn a_key_that_is_replaced_under_its_id_fails_no_call() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_outage_ends_no_lease_across_a_failover_and_a_restart_of_all_nodes() -> Result<()> {
     let mut rig = IdentityRig::start(3, &[]).await?;
     let client = rig.worker(&rig.token(json!({}))?)?;
@@ -135,7 +135,7 @@ async fn an_outage_ends_no_lease_across_a_failover_and_a_restart_of_all_nodes() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn removing_a_rule_stops_open_streams_and_waits() -> Result<()> {
     let mut rig = IdentityRig::start(3, &[]).await?;
     let token = rig.token(json!({}))?;
@@ -171,7 +171,7 @@ async fn removing_a_rule_stops_open_streams_and_waits() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn unknown_key_ids_cause_one_fetch_a_cool_down_and_delay_no_holder() -> Result<()> {
     let begun = clock::boot();
     let mut rig = IdentityRig::start(1, &[]).await?;

@@ -25,7 +25,7 @@ async fn put_as_printed(rig: &IdentityRig, name: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_github_rule_takes_subjects_with_and_without_ids() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     put_as_printed(&rig, "github").await?;
@@ -50,7 +50,7 @@ async fn the_github_rule_takes_subjects_with_and_without_ids() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_keycloak_rule_admits_service_accounts_by_role() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     put_as_printed(&rig, "keycloak").await?;
@@ -75,7 +75,7 @@ async fn the_keycloak_rule_admits_service_accounts_by_role() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_open_subject_needs_a_claim_that_no_stranger_has() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     for (claim, value, status) in [

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{IdentityRig, OPERATOR_TOKEN, says};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn no_rule_admits_everyone_or_lets_a_workload_choose_anothers_name() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     for (field, value) in [
@@ -64,7 +64,7 @@ async fn no_rule_admits_everyone_or_lets_a_workload_choose_anothers_name() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_most_specific_rule_gives_the_principal() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     let file = rig.store(OPERATOR_TOKEN)?;

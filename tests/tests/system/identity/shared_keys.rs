@@ -18,7 +18,7 @@ async fn logs_in(rig: &IdentityRig, key: &JwtSigner) -> Result<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_rule_cannot_give_other_rules_a_strangers_keys_but_keys_rotate() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     let production = &JwtSigner::new("ES256", "same")?;
@@ -59,7 +59,7 @@ async fn a_rule_cannot_give_other_rules_a_strangers_keys_but_keys_rotate() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn of_signers_that_race_for_one_issuer_name_only_one_is_stored() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     let put = async |name: &str| {

@@ -69,7 +69,7 @@ async fn wrong_tokens(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn every_node_refuses_wrong_tokens_with_the_reason_and_logs_none() -> Result<()> {
     let mut rig = IdentityRig::start(3, &["--log", "info,epochd=trace"]).await?;
     let stranger = LocalIssuer::start(false).await?;
@@ -133,7 +133,7 @@ async fn every_node_refuses_wrong_tokens_with_the_reason_and_logs_none() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_key_file_may_mix_kinds_and_each_key_keeps_its_restrictions() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     let (claims, mut fetches) = (rig.claims(json!({})), None);

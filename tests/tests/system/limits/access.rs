@@ -28,7 +28,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn permissions_tokens_limits_rules_and_issuers() -> Result<()> {
         let mut cluster = Cluster::init_as(&["--operator", "ops"])?;
         let token_file = cluster.path().join("operator.token");

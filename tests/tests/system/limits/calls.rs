@@ -27,7 +27,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn waits_whose_connections_break() -> Result<()> {
         let (mut rig, all) = (Rig::start().await?, setting("EPOCH_WAITS", WAITS)?);
         let client = &rig.client.clone();
@@ -78,7 +78,7 @@ mod optimised {
 
     /// The watches get 100,000 events, and do not read them.
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn watches_and_other_streams() -> Result<()> {
         let mut rig = Rig::start().await?;
         let client = &rig.client.clone();
@@ -128,7 +128,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn connections() -> Result<()> {
         let mut rig = Rig::start().await?;
         let (address, mut open) = (&rig.cluster.addresses(rig.leader())?[0], Vec::new());
@@ -146,7 +146,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn commands_queued_on_the_leader() -> Result<()> {
         let mut rig = Rig::start().await?;
         let streams = RawStreams::to(&rig.cluster.addresses(rig.leader())?[0]).await?;

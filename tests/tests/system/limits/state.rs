@@ -67,7 +67,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn sessions_that_expire_in_the_same_second() -> Result<()> {
         const SAMPLE: u32 = 20_000;
         let mut rig = Rig::start().await?;
@@ -95,7 +95,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn retried_tasks_of_one_principal() -> Result<()> {
         let mut rig = Rig::start().await?;
         let client = &rig.client.clone();
@@ -120,7 +120,7 @@ mod optimised {
 
     /// This test also produces more events than the nodes keep for watches.
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn grants_of_one_session_that_expires_and_leaves_lock_delays() -> Result<()> {
         let (mut rig, all) = (Rig::start().await?, setting("EPOCH_GRANTS", GRANTS)?);
         let (client, count) = (&rig.client.clone(), all - BYSTANDERS);
@@ -150,7 +150,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn a_close_that_outlasts_its_call_says_so_and_can_be_repeated() -> Result<()> {
         let mut rig = Rig::start().await?;
         let (client, cluster) = (&rig.client.clone(), &rig.cluster);
@@ -179,7 +179,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn request_ids_of_sessions_that_close_together() -> Result<()> {
         const CLOSING: u64 = 128;
         let mut rig = Rig::start().await?;
@@ -208,7 +208,7 @@ mod optimised {
     /// The records make the backup so large that it cannot be sent completely while the caller does
     /// not read.
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn records_and_backups_being_sent() -> Result<()> {
         const BACKUPS: u64 = 16;
         let mut rig = Rig::start().await?;
@@ -260,7 +260,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn a_cluster_at_format_3_that_is_full_of_records_says_so_and_can_be_cleared() -> Result<()>
     {
         let mut cluster = Cluster::init_single_as(&["--format", "3"])?
@@ -322,7 +322,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn a_new_leader_resends_little_of_a_long_log() -> Result<()> {
         const LOG_MIB: u64 = 128;
         // Prevent snapshots and checkpoints, so that almost all bytes that an idle node writes go
@@ -352,7 +352,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test slow"]
+    #[ignore = "needs release builds: run scripts/test long"]
     async fn members() -> Result<()> {
         let mut rig = Rig::on(Cluster::start().await?, &[]).await?;
         for _ in 4..=9 {

@@ -57,7 +57,7 @@ fn promises(text: &str) -> Vec<&str> {
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn every_test_and_drill_on_the_assurance_page_exists() -> Result<()> {
     let page = ManualPage::named("internals/assurance.md")?;
     let promises = promises(&page.text);
@@ -81,7 +81,7 @@ fn every_test_and_drill_on_the_assurance_page_exists() -> Result<()> {
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn the_drills_page_has_every_drill() -> Result<()> {
     let page = ManualPage::named("operate/drills.md")?;
     for drill in DRILLS {

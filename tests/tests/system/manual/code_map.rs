@@ -40,7 +40,7 @@ fn faults_of_map(sources: &Path) -> Result<Vec<String>> {
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn every_crate_and_module_is_on_a_map_and_every_mapped_file_exists() -> Result<()> {
     let page = ManualPage::named("internals/architecture.md")?.text;
     let crates = Path::new(ROOT).join("crates");
@@ -70,7 +70,7 @@ fn every_crate_and_module_is_on_a_map_and_every_mapped_file_exists() -> Result<(
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn a_renamed_file_is_found() -> Result<()> {
     let sources = tempfile::tempdir()?;
     fs::write(sources.path().join("lib.rs"), "//! | `old.rs` | Leases. |")?;

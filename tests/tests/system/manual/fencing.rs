@@ -10,7 +10,7 @@ mod slow {
     use crate::python::Python;
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, postgres): run scripts/test slow"]
+    #[ignore = "needs tools (shell, python, postgres): run scripts/test long"]
     async fn no_interleaving_lets_a_late_write_into_sqlite_or_postgresql() -> Result<()> {
         let (folder, postgres) = (tempfile::tempdir()?, Postgres::start().await?);
         let script = format!("{ROOT}/tests/interop/fence_race.py");

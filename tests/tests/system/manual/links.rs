@@ -61,7 +61,7 @@ pub(crate) fn dead_links(path: &Path) -> Result<Vec<String>> {
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn every_page_that_the_resource_drill_names_exists() {
     let source = include_str!("../../../../crates/epoch-lab/src/mistake.rs");
     let links = source.split('"').filter(|text| text.contains(".md"));
@@ -74,7 +74,7 @@ fn every_page_that_the_resource_drill_names_exists() {
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
     for path in ["README.md", ".github", "crates", "tests"] {
         let dead = dead_links(&Path::new(ROOT).join(path))?;
@@ -84,7 +84,7 @@ fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
 }
 
 #[test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 fn a_missing_file_and_a_missing_heading_are_found() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let page = folder.path().join("a.md");

@@ -16,7 +16,7 @@ use epoch_tests::wait;
 use rusqlite::Connection;
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_worker_loses_no_update_and_the_resource_refuses_a_late_write() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let client = cluster.library_client()?;
@@ -60,7 +60,7 @@ async fn the_worker_loses_no_update_and_the_resource_refuses_a_late_write() -> R
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_grant_outlives_the_client_of_each_step_until_the_last_releases_it() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let first = cluster.library_client()?;
@@ -82,7 +82,7 @@ async fn a_grant_outlives_the_client_of_each_step_until_the_last_releases_it() -
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_reissue_in_a_resumed_session_ends_the_old_handle_and_its_steps() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let client = cluster.library_client()?;

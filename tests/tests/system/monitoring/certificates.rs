@@ -27,7 +27,7 @@ fn replace_certificate(cluster: &Cluster, not_after: SystemTime) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_expiring_and_an_expired_certificate_are_findings_until_it_is_renewed() -> Result<()> {
     let mut cluster = Cluster::init_with_certificates()?.started().await?;
     let findings = async || {

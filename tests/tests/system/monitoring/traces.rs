@@ -76,7 +76,7 @@ fn trace_to(cluster: &mut Cluster, listener: &TcpListener) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_forwarded_acquire_joins_its_callers_trace_and_no_span_holds_a_secret() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let mut cluster = Cluster::init_as(&["--operator", "ops"])?;
@@ -127,7 +127,7 @@ async fn a_forwarded_acquire_joins_its_callers_trace_and_no_span_holds_a_secret(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_collector_that_hangs_or_is_gone_fails_no_call_and_no_stop() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let mut cluster = Cluster::init_nodes(1, &[])?;

@@ -16,7 +16,7 @@ use super::site::{KEY, ObjectSite};
 use crate::writers::{Site as _, Writer, succeeds, wrapped};
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_writers_umask_does_not_shut_out_the_folders_group() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let (a, root) = (
@@ -61,7 +61,7 @@ async fn interrupt(site: &ObjectSite, get: &mut Command, signal: Signal) -> Resu
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_terminated_get_leaves_no_partial_file() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let a = Writer::next(&shell, "a").await?;
@@ -73,7 +73,7 @@ async fn a_terminated_get_leaves_no_partial_file() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn the_drafts_of_a_killed_get_are_not_stored() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let a = Writer::next(&shell, "a").await?;

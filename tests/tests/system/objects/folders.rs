@@ -44,7 +44,7 @@ fn create(site: &ObjectSite, paths: &[&str]) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_file_keeps_its_name_in_a_folder_of_the_store_or_of_the_host() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let a = Holder(&site, Writer::next(&shell, "a").await?);
@@ -79,7 +79,7 @@ async fn a_file_keeps_its_name_in_a_folder_of_the_store_or_of_the_host() -> Resu
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_folder_is_deleted_recursively_and_never_missed_in_silence() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let a = Holder(&site, Writer::next(&shell, "a").await?);
@@ -133,7 +133,7 @@ async fn a_folder_is_deleted_recursively_and_never_missed_in_silence() -> Result
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_file_becomes_a_folder_or_the_reverse_only_after_a_delete() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let a = Holder(&site, Writer::next(&shell, "a").await?);
@@ -169,7 +169,7 @@ async fn a_file_becomes_a_folder_or_the_reverse_only_after_a_delete() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_key_that_is_no_path_is_written_read_and_deleted_by_its_name() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let a = Holder(&site, Writer::next(&shell, "a").await?);

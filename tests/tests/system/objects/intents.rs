@@ -42,7 +42,7 @@ impl StoredDocument {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_job_of_260_intents_runs_again_and_keeps_a_correction() -> Result<()> {
     let guard = ObjectGuard::new(Arc::new(InMemory::new()), "store".into());
     let put = async |certificate: &Certificate, key: &str, intent: &str, text: &'static str| {
@@ -83,7 +83,7 @@ async fn a_job_of_260_intents_runs_again_and_keeps_a_correction() -> Result<()> 
 }
 
 #[test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 fn intents_last_seven_days_and_format_4_begins_with_the_257th() -> Result<()> {
     let first = certificate(1, 0)?;
     let mut stored = StoredDocument::after(256, &first)?;
@@ -103,7 +103,7 @@ fn intents_last_seven_days_and_format_4_begins_with_the_257th() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 fn a_full_scope_refuses_new_intents_and_forgets_none() -> Result<()> {
     let first = certificate(1, 0)?;
     let filler = format!(r#"["{0:032}","{0:064}",1,1750000000],"#, 0).repeat(99_999 - 257);
@@ -128,7 +128,7 @@ fn a_full_scope_refuses_new_intents_and_forgets_none() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 fn an_intent_without_a_date_counts_from_the_next_version() -> Result<()> {
     let json = StoredDocument::after(1, &certificate(1, 0)?)?.json()?;
     let mut stored = StoredDocument(document::parse(json.as_bytes())?);
@@ -143,7 +143,7 @@ fn an_intent_without_a_date_counts_from_the_next_version() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 fn a_clock_beyond_the_certificates_validity_ends_no_intent() -> Result<()> {
     let own = certificate(1, 0)?;
     let state = StoredDocument::after(1, &own)?.0.context("no document")?;

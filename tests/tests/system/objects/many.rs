@@ -87,7 +87,7 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, ObjectError>, part: &str) 
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn ten_times_the_files_cost_at_most_ten_times_the_requests_and_pointer_bytes() -> Result<()> {
     let own = certificate(1, 0)?;
     let mut costs = Vec::new();
@@ -119,7 +119,7 @@ async fn ten_times_the_files_cost_at_most_ten_times_the_requests_and_pointer_byt
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_replay_or_a_refusal_uploads_nothing() -> Result<()> {
     let store = S3StandIn::start(Quirks::default()).await?;
     let (first, second) = (certificate(1, 0)?, certificate(2, 0)?);
@@ -163,7 +163,7 @@ async fn a_replay_or_a_refusal_uploads_nothing() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_batch_of_one_replays_the_intent_of_a_put() -> Result<()> {
     let ((_store, guard), own) = (in_a_folder()?, certificate(1, 0)?);
     let intent = "once".parse()?;
@@ -179,7 +179,7 @@ async fn a_batch_of_one_replays_the_intent_of_a_put() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_further_attempt_does_not_mark_the_replaced_contents_again() -> Result<()> {
     let (store, own) = (
         S3StandIn::start(Quirks::default()).await?,
@@ -206,7 +206,7 @@ async fn a_further_attempt_does_not_mark_the_replaced_contents_again() -> Result
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_bad_batch_is_refused_before_anything_is_stored() -> Result<()> {
     let ((store, guard), own) = (in_a_folder()?, certificate(1, 0)?);
     let put = async |batch| guard.put_many(&plain(&own), batch).await;
@@ -263,7 +263,7 @@ async fn a_bad_batch_is_refused_before_anything_is_stored() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_file_that_changes_or_vanishes_leaves_the_scope_as_it_was() -> Result<()> {
     let ((store, guard), own) = (in_a_folder()?, certificate(1, 0)?);
     guard
@@ -303,7 +303,7 @@ async fn a_file_that_changes_or_vanishes_leaves_the_scope_as_it_was() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_listing_reads_one_revision_until_a_sweep_removes_it() -> Result<()> {
     let ((store, guard), own) = (in_a_folder()?, certificate(1, 0)?);
     guard
@@ -333,7 +333,7 @@ async fn a_listing_reads_one_revision_until_a_sweep_removes_it() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_saved_folder_may_be_a_link_but_none_of_its_subfolders() -> Result<()> {
     let ((_store, guard), own) = (in_a_folder()?, certificate(1, 0)?);
     let objects = texts(["site/a/one/file", "site/a/two/file"])?;
@@ -364,7 +364,7 @@ async fn a_saved_folder_may_be_a_link_but_none_of_its_subfolders() -> Result<()>
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_saved_folder_changes_only_if_every_object_fits_and_is_whole() -> Result<()> {
     let ((store, guard), own) = (in_a_folder()?, certificate(1, 0)?);
     let (outside, source) = (TempDir::new()?, files(3, "two")?);

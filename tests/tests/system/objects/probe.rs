@@ -23,7 +23,7 @@ async fn is_refused_for(store: &S3StandIn, header: &str) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_store_that_checks_before_the_body_is_refused_even_after_a_503() -> Result<()> {
     for header in ["If-Match", "If-None-Match"] {
         for (failures, wants_unquoted) in [(0, false), (2, true)] {
@@ -42,7 +42,7 @@ async fn a_store_that_checks_before_the_body_is_refused_even_after_a_503() -> Re
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_store_that_locks_or_wants_unquoted_etags_is_admitted() -> Result<()> {
     for (locks, wants_unquoted) in [(false, false), (true, false), (false, true)] {
         let quirks = Quirks {
@@ -58,7 +58,7 @@ async fn a_store_that_locks_or_wants_unquoted_etags_is_admitted() -> Result<()> 
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_pass_counts_for_ten_minutes() -> Result<()> {
     let store = S3StandIn::start(Quirks::default()).await?;
     advance(&store, 1).await?;

@@ -84,7 +84,7 @@ fn size(path: &Path) -> Result<u64> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn one_time_jobs_leave_nothing_but_a_floor_through_ten_periods() -> Result<()> {
     let (folder, guard) = open()?;
     let mut sizes = Vec::new();
@@ -102,7 +102,7 @@ async fn one_time_jobs_leave_nothing_but_a_floor_through_ten_periods() -> Result
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_prune_keeps_all_that_is_still_needed() -> Result<()> {
     let (folder, guard) = open()?;
     for scope in ["jobs/done", "jobs/full", "jobs/damaged", "jobs-other"] {
@@ -166,7 +166,7 @@ async fn a_prune_keeps_all_that_is_still_needed() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_holder_is_spared_a_new_floor_but_none_that_it_was_under() -> Result<()> {
     let (_folder, guard) = open()?;
     run_job(&guard, "jobs/revived", 3).await?;
@@ -199,7 +199,7 @@ async fn a_holder_is_spared_a_new_floor_but_none_that_it_was_under() -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_store_without_conditional_deletes_can_prune_only_intents() -> Result<()> {
     let guard = ObjectGuard::new(std::sync::Arc::new(InMemory::new()), "store".into());
     run_job(&guard, "jobs/done", 1).await?;
@@ -222,7 +222,7 @@ async fn a_store_without_conditional_deletes_can_prune_only_intents() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_first_write_that_sleeps_through_a_prune_is_refused() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     for first in pruning::FIRST_REQUESTS {
@@ -232,7 +232,7 @@ async fn a_first_write_that_sleeps_through_a_prune_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn an_intent_ends_at_the_stores_age() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     pruning::an_intent_ends_at_the_stored_age(&shell, &ObjectSite::folder()?).await?;
@@ -240,7 +240,7 @@ async fn an_intent_ends_at_the_stores_age() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_prune_that_is_paused_with_the_lock_loses_no_write() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     a_paused_prune_loses_no_write(&shell, &ObjectSite::folder()?).await?;

@@ -46,7 +46,7 @@ async fn each_read_of_the_library_raises_the_fence_unless_it_is_unfenced() -> Re
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_read_with_the_flag_certificate_raises_the_fence() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let a = Writer::next(&shell, "a").await?;
@@ -63,7 +63,7 @@ async fn a_read_with_the_flag_certificate_raises_the_fence() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn only_a_job_that_can_never_write_reads_without_the_barrier() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = ObjectSite::folder()?;
@@ -94,7 +94,7 @@ async fn only_a_job_that_can_never_write_reads_without_the_barrier() -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_bucket_that_denies_writes_forbids_the_barrier() -> Result<()> {
     let quirks = Quirks {
         is_read_only: true,

@@ -60,7 +60,7 @@ pub(super) async fn all_files_or_none(shell: &Shell, site: &ObjectSite) -> Resul
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_folder_appears_at_once_and_a_replaced_holders_not_at_all() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     all_files_or_none(&shell, &ObjectSite::folder()?).await?;
@@ -68,7 +68,7 @@ async fn a_folder_appears_at_once_and_a_replaced_holders_not_at_all() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn more_files_than_may_be_open_are_stored_and_read() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let a = Writer::next(&shell, "a").await?;
@@ -99,7 +99,7 @@ async fn more_files_than_may_be_open_are_stored_and_read() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn files_and_links_get_their_names_and_mistakes_their_next_step() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let (a, here) = (Writer::next(&shell, "a").await?, site.folder.path());

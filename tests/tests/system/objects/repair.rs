@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::certificate::certificate_for;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_repair_replaces_forged_fences_notices_and_floors() -> Result<()> {
     let (mut shell, folder) = (Shell::with_nodes(1).await?, TempDir::new()?);
     let url = format!("file://{}", folder.path().display());
@@ -91,7 +91,7 @@ async fn a_repair_replaces_forged_fences_notices_and_floors() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_repair_fails_if_all_fences_are_of_another_cluster() -> Result<()> {
     let (mut shell, folder) = (Shell::with_nodes(1).await?, TempDir::new()?);
     let url = format!("file://{}", folder.path().display());
@@ -134,7 +134,7 @@ mod slow {
     /// The clock is behind, and the caller may not read the time before the scan. So the scan lists a
     /// genuine fence, as a long scan does.
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (libfaketime): run scripts/test slow"]
+    #[ignore = "needs tools (libfaketime): run scripts/test long"]
     async fn a_repair_judges_by_the_clusters_time_after_its_scan() -> Result<()> {
         let (mut shell, folder) = (Shell::with_nodes(1).await?, TempDir::new()?);
         let url = format!("file://{}", folder.path().display());

@@ -20,7 +20,7 @@ async fn seaweedfs() -> Result<(Shell, ObjectSite)> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, s3): run scripts/test system"]
+#[ignore = "needs tools (shell, s3): run scripts/test all"]
 async fn a_late_write_is_refused_whatever_the_scope() -> Result<()> {
     let (mut shell, site) = seaweedfs().await?;
     story::play_with_expiry(&shell, &site).await?;
@@ -30,7 +30,7 @@ async fn a_late_write_is_refused_whatever_the_scope() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, s3): run scripts/test system"]
+#[ignore = "needs tools (shell, s3): run scripts/test all"]
 async fn a_store_that_ignores_conditions_is_refused_by_name() -> Result<()> {
     let (mut shell, server) = (Shell::with_nodes(1).await?, S3Server::rclone().await?);
     let (endpoint, site) = (server.endpoint(), ObjectSite::bucket(server)?);
@@ -54,7 +54,7 @@ async fn a_store_that_ignores_conditions_is_refused_by_name() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, s3): run scripts/test system"]
+#[ignore = "needs tools (shell, s3): run scripts/test all"]
 async fn each_request_of_an_upload_survives_a_passing_error() -> Result<()> {
     let (mut shell, site) = seaweedfs().await?;
     let a = Writer::next(&shell, "a").await?;
@@ -91,7 +91,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    #[ignore = "needs tools (shell, s3): run scripts/test long"]
     async fn a_folder_appears_at_once_and_a_replaced_holders_not_at_all() -> Result<()> {
         let (mut shell, site) = seaweedfs().await?;
         recursive::all_files_or_none(&shell, &site).await?;
@@ -99,7 +99,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    #[ignore = "needs tools (shell, s3): run scripts/test long"]
     async fn a_sweep_spares_running_writes() -> Result<()> {
         let (mut shell, site) = seaweedfs().await?;
         sweep::spares_running_writes(&shell, &site).await?;
@@ -107,7 +107,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    #[ignore = "needs tools (shell, s3): run scripts/test long"]
     async fn a_write_whose_answer_was_lost_is_found_and_not_made_twice() -> Result<()> {
         let (mut shell, site) = seaweedfs().await?;
         for error in [None, Some((500, "InternalError"))] {
@@ -142,7 +142,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, s3): run scripts/test slow"]
+    #[ignore = "needs tools (shell, s3): run scripts/test long"]
     async fn a_prune_admits_no_late_write_and_loses_no_new_one() -> Result<()> {
         let (mut shell, site) = seaweedfs().await?;
         pruning::a_paused_first_writer_is_refused(&shell, &site, FirstRequest::Write).await?;

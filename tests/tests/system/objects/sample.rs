@@ -23,7 +23,7 @@ const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/samples/fences-3.tar
 const SCOPE: &str = "reports/Sample 1";
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_stored_folder_and_repository_keep_their_fences_intents_and_trust() -> Result<()> {
     let site = ObjectSite::folder()?;
     let folder = site.folder.path();

@@ -56,7 +56,7 @@ pub(super) async fn spares_running_writes(shell: &Shell, site: &ObjectSite) -> R
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_write_that_can_still_land_keeps_its_content() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     spares_running_writes(&shell, &ObjectSite::folder()?).await?;
@@ -64,7 +64,7 @@ async fn a_write_that_can_still_land_keeps_its_content() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn killed_uploads_and_old_contents_go_and_foreign_files_stay() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let a = Writer::next(&shell, "a").await?;
@@ -133,7 +133,7 @@ async fn killed_uploads_and_old_contents_go_and_foreign_files_stay() -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_sweep_under_run_covers_all_scopes() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let a = Writer::next(&shell, "a").await?;

@@ -13,7 +13,7 @@ use tokio::process::Command;
 use super::{save_as_an_editor, save_as_powershell};
 
 #[tokio::test]
-#[ignore = "needs tools (python): run scripts/test system"]
+#[ignore = "needs tools (python): run scripts/test all"]
 async fn every_duration_flag_refuses_a_capital_m() -> Result<()> {
     for line in [
         "permission token add app --label t --out - --ttl 5M",
@@ -39,7 +39,7 @@ async fn every_duration_flag_refuses_a_capital_m() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (python): run scripts/test system"]
+#[ignore = "needs tools (python): run scripts/test all"]
 async fn text_variables_files_and_times_are_taken_as_people_write_them() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     control_characters_reach_a_terminal_escaped(&shell).await?;

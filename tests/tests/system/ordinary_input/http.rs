@@ -17,7 +17,7 @@ fn names_cause(response: &HttpResponse, status: u16, cause: &str) -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (python): run scripts/test system"]
+#[ignore = "needs tools (python): run scripts/test all"]
 async fn requests_are_taken_as_clients_write_them_or_their_fault_is_named() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     // Call a follower, so that each request must also survive being forwarded.
@@ -117,7 +117,7 @@ async fn a_bad_encoding_or_type_is_named(client: &JsonClient) -> Result<()> {
 /// allows one empty frame after each frame with data. It tolerates 100 empty frames beyond those,
 /// and then closes the connection.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (python): run scripts/test system"]
+#[ignore = "needs tools (python): run scripts/test all"]
 async fn a_connection_serves_on_after_hundreds_of_empty_data_frames() -> Result<()> {
     let cluster = Cluster::init_single_as(&[])?.started().await?;
     let url = cluster.client(1)?.url();

@@ -12,7 +12,7 @@ use epoch_tests::{clock, wait};
 use super::{save_as_an_editor, save_as_powershell};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (python): run scripts/test system"]
+#[ignore = "needs tools (python): run scripts/test all"]
 async fn a_node_starts_from_edited_files_empty_variables_and_any_log_level() -> Result<()> {
     let mut cluster = Cluster::init_with_certificates()?;
     let settings = cluster.folder(1).join("epochd.toml");
@@ -58,7 +58,7 @@ async fn run_epochd(shell: &Shell, line: &str, last: &str) -> Result<ProcessOutp
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (python): run scripts/test system"]
+#[ignore = "needs tools (python): run scripts/test all"]
 async fn init_member_add_and_restore_refuse_what_could_never_work() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     undialable_addresses_are_refused(&shell).await?;

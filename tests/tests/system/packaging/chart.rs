@@ -41,7 +41,7 @@ fn mentioning<'a>(objects: &'a Value, text: &str) -> Vec<&'a str> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (python, helm): run scripts/test system"]
+#[ignore = "needs tools (python, helm): run scripts/test all"]
 async fn only_a_suspended_job_replaces_and_no_pod_mounts_the_keys() -> Result<()> {
     let objects = objects("").await?;
     let replacing = "CronJob/a-epochd-replace";
@@ -54,7 +54,7 @@ async fn only_a_suspended_job_replaces_and_no_pod_mounts_the_keys() -> Result<()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (python, helm): run scripts/test system"]
+#[ignore = "needs tools (python, helm): run scripts/test all"]
 async fn more_nodes_and_workers_get_a_new_job_and_restart_no_pod() -> Result<()> {
     let before = objects("").await?;
     let after = objects("replicas=5,workers[0].name=w,workers[0].prefix=$(HOME): #/").await?;
@@ -69,7 +69,7 @@ async fn more_nodes_and_workers_get_a_new_job_and_restart_no_pod() -> Result<()>
 }
 
 #[tokio::test]
-#[ignore = "needs tools (python, helm): run scripts/test system"]
+#[ignore = "needs tools (python, helm): run scripts/test all"]
 async fn prometheus_trusts_the_certificate_from_cert_manager_and_has_the_alerts() -> Result<()> {
     let values = "tls.certManager.issuerRef.name=i,tls.extraNames={192.0.2.1},\
                   prometheus.tokenSecret=t,prometheus.rules=true";
@@ -90,7 +90,7 @@ async fn prometheus_trusts_the_certificate_from_cert_manager_and_has_the_alerts(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (python, helm): run scripts/test system"]
+#[ignore = "needs tools (python, helm): run scripts/test all"]
 async fn a_wrong_value_is_named() -> Result<()> {
     for (values, cause) in [
         ("replicas=2", "replicas"),

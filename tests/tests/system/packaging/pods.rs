@@ -89,7 +89,7 @@ impl LocalPod<'_> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python): run scripts/test system"]
+#[ignore = "needs tools (shell, python): run scripts/test all"]
 async fn pods_wait_for_their_seed_and_are_alive_before_a_quorum_makes_them_ready() -> Result<()> {
     let manifests = manifests().await?;
     let set = &manifests["StatefulSet"]["spec"];
@@ -129,7 +129,7 @@ async fn pods_wait_for_their_seed_and_are_alive_before_a_quorum_makes_them_ready
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python): run scripts/test system"]
+#[ignore = "needs tools (shell, python): run scripts/test all"]
 async fn the_service_and_the_budget_cover_the_pods_and_keep_a_quorum() -> Result<()> {
     let manifests = manifests().await?;
     let set = &manifests["StatefulSet"]["spec"];

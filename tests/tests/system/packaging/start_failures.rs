@@ -45,7 +45,7 @@ const PASSING: [(&str, &str); 4] = [
 ];
 
 #[tokio::test]
-#[ignore = "needs tools (shell, python): run scripts/test system"]
+#[ignore = "needs tools (shell, python): run scripts/test all"]
 async fn wrong_settings_exit_with_two_and_systemd_gives_up_only_on_them() -> Result<()> {
     let (folder, ports) = (tempfile::tempdir()?, Ports::claim()?);
     let folder = folder.path();

@@ -29,7 +29,7 @@ async fn warnings(postgres: &Postgres) -> Result<String> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn however_rows_arrive_the_earlier_grants_of_their_scopes_must_prove_themselves() -> Result<()>
 {
     let postgres = guarded(&first_bundle(now_s())).await?;
@@ -93,7 +93,7 @@ async fn however_rows_arrive_the_earlier_grants_of_their_scopes_must_prove_thems
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn ordinary_migrations_ask_no_holder_for_a_proof() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let app = connect(&postgres.url("app", "db")).await?;
@@ -113,7 +113,7 @@ async fn ordinary_migrations_ask_no_holder_for_a_proof() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn the_dump_of_one_table_opens_nothing_to_a_replaced_worker() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let database = format!("--database {}", postgres.url("test", "postgres"));

@@ -7,7 +7,7 @@ use super::certificate;
 use super::database::{Database, NO_SKEW, OK, REPORT, admission, attempt, run};
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_backfill_raises_each_revision_without_a_subtransaction_for_each_row() -> Result<()> {
     let setup = format!(
         "{} CREATE TABLE report AS SELECT id, 0 AS n FROM generate_series(1, 2000) id;
@@ -64,7 +64,7 @@ fn job(id: usize, function: &str, has_intent: bool) -> String {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn serializable_jobs_with_neighbouring_new_scopes_do_not_conflict() -> Result<()> {
     let db = Database::new(&format!("{NO_SKEW} {REPORT}")).await?;
     let mut workers = Vec::new();

@@ -16,7 +16,7 @@ const PAGE: &str = concat!(
 );
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_manuals_psql_scripts_leave_no_certificate_in_the_statistics() -> Result<()> {
     let postgres = Postgres::start_with(&[
         "shared_preload_libraries=pg_stat_statements",
@@ -65,7 +65,7 @@ async fn expect_undisturbed(db: &Database, app: &Client, after: &str) -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_protected_temporary_table_disturbs_no_holder() -> Result<()> {
     let db = Database::new(REPORT).await?;
     let (guest, app) = tokio::try_join!(guest(&db), db.connect("app"))?;
@@ -88,7 +88,7 @@ async fn a_protected_temporary_table_disturbs_no_holder() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn no_function_that_everyone_may_call_disturbs_a_holder() -> Result<()> {
     let unprotected = "CREATE TABLE unprotected AS SELECT 1 AS id";
     let db = Database::new(&format!("{REPORT} {unprotected}")).await?;

@@ -41,7 +41,7 @@ pub(super) async fn grant(shell: &Shell, scope: &str) -> Result<String> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn barriers_refusals_and_warnings_work_through_pgbouncer() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let bouncer = postgres.pgbouncer().await?;
@@ -105,7 +105,7 @@ async fn barriers_refusals_and_warnings_work_through_pgbouncer() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn of_several_hosts_the_primary_is_used() -> Result<()> {
     let (mut shell, primary) = installed().await?;
     let (standby, unused) = (primary.standby().await?, Ports::claim()?);
@@ -126,7 +126,7 @@ async fn of_several_hosts_the_primary_is_used() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn the_printed_script_runs_in_any_schema_and_mistakes_are_named() -> Result<()> {
     let (mut shell, postgres) = tokio::try_join!(Shell::with_nodes(1), Postgres::start())?;
     let (url, pin) = (postgres.url("test", "postgres"), shell.cluster.pin()?);

@@ -102,7 +102,7 @@ async fn opens_whole(step: i32) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn each_dump_is_upgraded_with_its_fences_intents_and_floors() -> Result<()> {
     for step in [14, 18, 21] {
         let opened = opens_whole(step).await;

@@ -105,7 +105,7 @@ async fn expect_of_every_raise(db: &Database, level: &str, expected: &Durability
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_raise_reaches_the_disk_and_waits_for_no_standby_that_is_not_trusted() -> Result<()> {
     let db = primary("").await?;
     expect_of_every_raise(&db, "off", &Durability::Disk).await?;
@@ -113,7 +113,7 @@ async fn a_raise_reaches_the_disk_and_waits_for_no_standby_that_is_not_trusted()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn with_trust_failover_a_raise_waits_for_the_standby() -> Result<()> {
     let db = primary("").await?;
     trust_failover(&db).await?;
@@ -122,7 +122,7 @@ async fn with_trust_failover_a_raise_waits_for_the_standby() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_read_only_transaction_cannot_use_up_the_trigger_of_its_commit() -> Result<()> {
     let db = primary("").await?;
     let raise = admission("a", 1) + "SET TRANSACTION READ ONLY";
@@ -135,7 +135,7 @@ async fn a_read_only_transaction_cannot_use_up_the_trigger_of_its_commit() -> Re
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_barrier_that_is_retried_after_a_cancelled_wait_waits_again() -> Result<()> {
     let db = primary("ALTER ROLE app SET synchronous_commit = off").await?;
     trust_failover(&db).await?;
@@ -156,7 +156,7 @@ async fn a_barrier_that_is_retried_after_a_cancelled_wait_waits_again() -> Resul
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn an_acknowledged_barrier_holds_on_the_promoted_standby() -> Result<()> {
     let old = admission("a", 1);
     let setup = format!("{old} ALTER ROLE app SET synchronous_commit = off");
@@ -182,7 +182,7 @@ async fn an_acknowledged_barrier_holds_on_the_promoted_standby() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_raise_survives_the_recovery_after_a_backend_is_killed() -> Result<()> {
     let old = admission("a", 1);
     let db = primary(&old).await?;

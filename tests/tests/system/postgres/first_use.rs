@@ -33,7 +33,7 @@ async fn outlast_the_start(owner: &Client) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_call_at_once_is_admitted_or_leaves_transaction_and_fence_as_they_were() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let owner = connect(&postgres.url("test", "db")).await?;
@@ -93,7 +93,7 @@ async fn a_call_at_once_is_admitted_or_leaves_transaction_and_fence_as_they_were
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_successor_ends_a_stalled_transaction_that_was_admitted_at_once() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let owner = connect(&postgres.url("test", "db")).await?;
@@ -112,7 +112,7 @@ async fn a_successor_ends_a_stalled_transaction_that_was_admitted_at_once() -> R
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn an_upgrade_passes_a_verification_in_flight_and_an_older_snapshot() -> Result<()> {
     let postgres = Postgres::start().await?;
     let url = postgres.url("test", "postgres");

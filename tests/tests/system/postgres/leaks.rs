@@ -25,7 +25,7 @@ async fn replace_root_key(shell: &Shell) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_status_fails_until_the_old_pin_and_the_forged_fence_are_gone() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let guard = async |database: &str, line: &str, code, parts: &[&str]| {

@@ -15,7 +15,7 @@ const INVALID: &str = "ZE009";
 const NOT_READY: &str = "ZE008";
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn no_two_rows_share_a_scope_and_no_key_has_two() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let tables = "CREATE EXTENSION citext; CREATE DOMAIN mail AS citext; CREATE DOMAIN login AS mail;
@@ -53,7 +53,7 @@ async fn no_two_rows_share_a_scope_and_no_key_has_two() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_dropped_column_stops_writes_until_the_owner_decides() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let status = format!("guard status --database {}", postgres.url("test", "db"));
@@ -98,7 +98,7 @@ async fn a_dropped_column_stops_writes_until_the_owner_decides() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_maintainer_writes_in_one_transaction_with_a_recorded_reason() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let setup = "CREATE ROLE person LOGIN; GRANT ALL ON report TO person, app";
@@ -169,7 +169,7 @@ async fn a_maintainer_writes_in_one_transaction_with_a_recorded_reason() -> Resu
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_guard_from_a_schema_only_dump_is_named_and_mended() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let mut dump = Command::new(program("pg_dump"));
@@ -189,7 +189,7 @@ async fn a_guard_from_a_schema_only_dump_is_named_and_mended() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn after_each_migration_the_status_shows_what_is_enforced() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let status = format!("guard status --database {}", postgres.url("test", "db"));

@@ -26,7 +26,7 @@ const REVISIONS: &str = "SELECT count(*) || ' at ' || string_agg(DISTINCT revisi
     FROM epoch_guard.fences WHERE scope <> 'other'";
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn no_setting_keeps_an_override_from_recording_a_scope() -> Result<()> {
     let db = database().await?;
     let replica = "SET LOCAL session_replication_role = replica";
@@ -49,7 +49,7 @@ async fn no_setting_keeps_an_override_from_recording_a_scope() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn an_override_that_has_lost_a_batch_to_a_reset_cannot_commit() -> Result<()> {
     let db = database().await?;
     for after in ["", OVERRIDE, "UPDATE t SET n = 2 WHERE id = 1"] {
@@ -68,7 +68,7 @@ async fn an_override_that_has_lost_a_batch_to_a_reset_cannot_commit() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_holder_waits_at_its_fence_for_the_last_row_of_an_override() -> Result<()> {
     let db = database().await?;
     let repair = format!("{OVERRIDE}; UPDATE t SET n = 1");
@@ -85,7 +85,7 @@ async fn a_holder_waits_at_its_fence_for_the_last_row_of_an_override() -> Result
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn an_override_of_many_small_statements_takes_few_subtransactions() -> Result<()> {
     let db = database().await?;
     let next_id = async || anyhow::Ok(db.value("pg_current_xact_id()").await?.parse::<u64>()?);
@@ -101,7 +101,7 @@ async fn an_override_of_many_small_statements_takes_few_subtransactions() -> Res
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn an_override_of_many_small_statements_takes_little_memory() -> Result<()> {
     let db = database().await?;
     let private_kb = async || {

@@ -16,7 +16,7 @@ const ATTACH: &str = "ALTER TABLE @ ATTACH PARTITION @_2 FOR VALUES IN (2);";
 const WRITE: &str = "write";
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn protect_covers_new_partitions_beside_a_backup_and_a_writer() -> Result<()> {
     let db = Database::new(
         &["DROP EVENT TRIGGER epoch_guard;", PARENT, PARTITION_OF]
@@ -53,7 +53,7 @@ async fn protect_covers_new_partitions_beside_a_backup_and_a_writer() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn protect_replaces_triggers_that_enforce_anything_but_its_template() -> Result<()> {
     let db = Database::new(REPORT).await?;
     let reuse_name = "ALTER TABLE report RENAME id TO old_id;
@@ -82,7 +82,7 @@ async fn protect_replaces_triggers_that_enforce_anything_but_its_template() -> R
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn protect_refuses_a_partitions_own_template_and_waits_for_no_other_table() -> Result<()> {
     let db = Database::new(&(PARENT.replace('@', "t") + REPORT)).await?;
     let own_template = "SELECT epoch_guard.protect('t_1', 'other/{id}')";
@@ -118,7 +118,7 @@ async fn add_partition(db: &Database, table: &str, steps: &[&str]) -> Result<Str
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn an_empty_new_partition_asks_no_holder_for_a_proof() -> Result<()> {
     let db = Database::new("").await?;
     let app = db.connect("app").await?;
@@ -147,7 +147,7 @@ async fn an_empty_new_partition_asks_no_holder_for_a_proof() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_holder_that_is_already_admitted_may_write_a_new_partitions_first_row() -> Result<()> {
     let db = Database::new("").await?;
     let app = db.connect("app").await?;
@@ -169,7 +169,7 @@ async fn a_holder_that_is_already_admitted_may_write_a_new_partitions_first_row(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_partition_that_is_attached_with_rows_asks_for_a_proof() -> Result<()> {
     let db = Database::new("").await?;
     let app = db.connect("app").await?;

@@ -60,7 +60,7 @@ async fn is_ended(stalled: &Client) -> bool {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_successor_ends_a_stalled_holder_wherever_it_stalls() -> Result<()> {
     let db = Database::new().await?;
     // The stalled holder's fence is not committed yet.
@@ -103,7 +103,7 @@ async fn a_successor_ends_a_stalled_holder_wherever_it_stalls() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn no_other_transaction_is_ended() -> Result<()> {
     let db = Database::new().await?;
     let waiter = |sql: String| format!("SET lock_timeout = '400ms'; {sql}");
@@ -147,7 +147,7 @@ async fn no_other_transaction_is_ended() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn roles_and_the_callers_time_outs_do_not_block_a_successor() -> Result<()> {
     let db = Database::new().await?;
     let as_app = |epoch| format!("SET ROLE app; {}", admit("a", epoch));
@@ -172,7 +172,7 @@ async fn roles_and_the_callers_time_outs_do_not_block_a_successor() -> Result<()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_transaction_that_admits_a_higher_epoch_during_the_wait_is_spared() -> Result<()> {
     let db = Database::new().await?;
     let patience = "SELECT epoch_guard.configure('patience', '3s')";
@@ -193,7 +193,7 @@ async fn a_transaction_that_admits_a_higher_epoch_during_the_wait_is_spared() ->
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_batch_announces_its_scopes_until_the_table_of_locks_is_half_full() -> Result<()> {
     let db = Database::new().await?;
     let batch: String = (0..70).map(|scope| admit(&scope.to_string(), 1)).collect();
@@ -211,7 +211,7 @@ async fn a_batch_announces_its_scopes_until_the_table_of_locks_is_half_full() ->
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn an_admission_leaves_the_lock_timeout_alone() -> Result<()> {
     let db = Database::new().await?;
     let script = format!(
@@ -224,7 +224,7 @@ async fn an_admission_leaves_the_lock_timeout_alone() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn an_override_waits_for_a_holder_and_gives_way_to_it() -> Result<()> {
     let db = Database::new().await?;
     let table = "CREATE TABLE counter AS SELECT 'a' AS id, 0 AS n; GRANT ALL ON counter TO app;

@@ -37,7 +37,7 @@ pub(super) fn admit(scope: &str) -> String {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_row_changes_only_in_a_transaction_that_admitted_its_scope() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let tables = r#"SET ROLE guard_owner;
@@ -115,7 +115,7 @@ async fn a_row_changes_only_in_a_transaction_that_admitted_its_scope() -> Result
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_writer_cannot_touch_the_guard_whatever_the_default_privileges_grant() -> Result<()> {
     let postgres = Postgres::start().await?;
     let guard = install_sql(&Schema::default());
@@ -168,7 +168,7 @@ async fn a_writer_cannot_touch_the_guard_whatever_the_default_privileges_grant()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn intents_outcomes_and_refusals_are_bounded() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let token = certificate("a", 1);
@@ -218,7 +218,7 @@ async fn intents_outcomes_and_refusals_are_bounded() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn serializable_writers_of_different_scopes_do_not_conflict() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let table = format!(

@@ -19,7 +19,7 @@ use super::{
 };
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn an_old_dump_opens_nothing_and_after_a_reseed_only_current_grants_write() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let app = connect(&postgres.url("app", "db")).await?;
@@ -86,7 +86,7 @@ pub(super) async fn challenge(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_promoted_standby_takes_only_an_answer_to_its_own_challenge() -> Result<()> {
     let primary = guarded(&first_bundle(now_s())).await?;
     let app = connect(&primary.url("app", "db")).await?;
@@ -142,7 +142,7 @@ async fn a_promoted_standby_takes_only_an_answer_to_its_own_challenge() -> Resul
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_reseed_tells_old_grants_from_new_ones_while_the_clusters_time_is_ahead() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let app = connect(&postgres.url("app", "db")).await?;
@@ -171,7 +171,7 @@ async fn a_reseed_tells_old_grants_from_new_ones_while_the_clusters_time_is_ahea
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn an_answer_needs_the_same_audience_as_any_certificate() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let app = connect(&postgres.url("app", "db")).await?;

@@ -30,7 +30,7 @@ async fn used_connection(db: &Database) -> Result<Client> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_repack_of_the_guards_tables_asks_no_holder_for_a_proof() -> Result<()> {
     let (replaced, holder) = (admission("a", 1), admission("a", 2));
     let db = Database::new(&format!("{replaced} {holder}")).await?;
@@ -67,7 +67,7 @@ async fn lose_a_takeover(db: &Database, empty: &str) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn older_and_newer_connections_notice_a_reload_of_the_guards_rows() -> Result<()> {
     for (empty, older_writes_first) in [
         ("TRUNCATE", true),
@@ -106,7 +106,7 @@ async fn older_and_newer_connections_notice_a_reload_of_the_guards_rows() -> Res
 
 /// A cached plan keeps the result of an `IMMUTABLE` function for as long as its connection lives.
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn no_immutable_function_reads_a_table_or_the_servers_state() -> Result<()> {
     let planted = "CREATE FUNCTION epoch_guard.planted() RETURNS text IMMUTABLE LANGUAGE sql
         AS 'SELECT now()::text FROM epoch_guard.config, pg_database'";

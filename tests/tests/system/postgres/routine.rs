@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use super::command_line::installed;
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn after_a_swap_by_rename_the_status_fails_until_the_owner_decides() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let database = format!("--database {}", postgres.url("test", "db"));
@@ -42,7 +42,7 @@ async fn after_a_swap_by_rename_the_status_fails_until_the_owner_decides() -> Re
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_status_warns_of_a_table_whose_new_name_it_has_not_recorded() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     // The event trigger would record each new name at once.
@@ -77,7 +77,7 @@ async fn the_status_warns_of_a_table_whose_new_name_it_has_not_recorded() -> Res
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn an_install_that_changes_nothing_sends_no_ddl() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let audit = "CREATE ROLE gateway LOGIN; CREATE ROLE person LOGIN; CREATE TABLE ddl (tag text);

@@ -321,19 +321,19 @@ async fn run_table<C: Connection>(open: impl AsyncFn(&str) -> Result<C>) -> Resu
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn each_situation_ends_as_the_table_says_with_tokio_postgres() -> Result<()> {
     run_table(connect).await
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn each_situation_ends_as_the_table_says_with_sqlx() -> Result<()> {
     run_table(async |url| Ok(<PgConnection as sqlx::Connection>::connect(url).await?)).await
 }
 
 #[test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 fn the_manual_names_exactly_the_differences_of_the_table() -> Result<()> {
     let differences = rows()?.into_iter().filter(|row| row.language != "all");
     let differences = differences.map(|row| format!("`{}` | {}", row.situation, row.language));
@@ -350,7 +350,7 @@ fn the_manual_names_exactly_the_differences_of_the_table() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_nested_call_is_refused_only_if_it_would_wait_for_its_caller() -> Result<()> {
     let bundle = first_bundle(now_s());
     let (postgres, other) = tokio::try_join!(guarded(&bundle), guarded(&bundle))?;

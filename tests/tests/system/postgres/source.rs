@@ -92,7 +92,7 @@ fn report(expected: &Description, found: &Description) -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn each_released_guard_is_upgraded_to_a_fresh_one_and_keeps_its_roles() -> Result<()> {
     let (postgres, script) = (server().await?, install_sql(&Schema::default()));
     let writer = format!(
@@ -127,7 +127,7 @@ async fn each_released_guard_is_upgraded_to_a_fresh_one_and_keeps_its_roles() ->
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn each_released_dump_is_upgraded_to_the_definitions_of_a_fresh_guard() -> Result<()> {
     let (postgres, script) = (server().await?, install_sql(&Schema::default()));
     // The dumps come from PostgreSQL 13, which stores a view's `extract` as `date_part`.
@@ -146,7 +146,7 @@ async fn each_released_dump_is_upgraded_to_the_definitions_of_a_fresh_guard() ->
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_comparison_names_every_planted_difference() -> Result<()> {
     let postgres = server().await?;
     create(&postgres, "db", &install_sql(&Schema::default())).await?;
@@ -164,7 +164,7 @@ async fn the_comparison_names_every_planted_difference() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_script_leaves_a_current_guard_and_its_callers_settings_alone() -> Result<()> {
     let (postgres, script) = (server().await?, install_sql(&Schema::default()));
     create(&postgres, "db", &guard_sql(21)?).await?;
@@ -183,7 +183,7 @@ async fn the_script_leaves_a_current_guard_and_its_callers_settings_alone() -> R
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_script_refuses_what_it_cannot_upgrade() -> Result<()> {
     let (postgres, script) = (server().await?, install_sql(&Schema::default()));
     let newer = format!("{script} INSERT INTO epoch_guard.migration VALUES ({VERSION} + 1, false)");
@@ -200,7 +200,7 @@ async fn the_script_refuses_what_it_cannot_upgrade() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn the_readme_lists_each_security_definer_function_with_its_callers() -> Result<()> {
     let readme = fs::read_to_string(README)?;
     let mut listed = BTreeSet::new();

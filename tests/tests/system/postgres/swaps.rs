@@ -33,7 +33,7 @@ const RESET: &str = "DROP SCHEMA IF EXISTS public, staging, old CASCADE;
     CREATE SCHEMA public; CREATE SCHEMA staging; GRANT USAGE ON SCHEMA public, staging TO app;";
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_table_that_takes_a_protected_name_refuses_writes_until_it_is_protected() -> Result<()> {
     let db = Database::new(GRANTS).await?;
     let (app, holder) = (db.connect("app").await?, admission("r/1", 1));
@@ -100,20 +100,20 @@ const LOSSES: [&str; 3] = [
 ];
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn no_write_is_admitted_while_a_trigger_is_disabled_or_dropped() -> Result<()> {
     stops_admissions(&Database::new("").await?, &LOSSES).await
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn without_the_event_trigger_no_write_is_admitted_after_a_swap() -> Result<()> {
     let db = Database::new(WITHOUT_EVENT_TRIGGER).await?;
     stops_admissions(&db, &[&SWAPS[..], &LOSSES].concat()).await
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_swap_of_two_protected_tables_stops_no_writer() -> Result<()> {
     for setup in ["", WITHOUT_EVENT_TRIGGER] {
         let db = Database::new(&format!("{setup} {GRANTS} {REPORT}")).await?;
@@ -136,7 +136,7 @@ async fn a_swap_of_two_protected_tables_stops_no_writer() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_new_partition_or_heir_refuses_bare_writes_and_truncate() -> Result<()> {
     // The tables' owner is no superuser, and has no privilege on the guard.
     let owner =
@@ -170,7 +170,7 @@ async fn a_new_partition_or_heir_refuses_bare_writes_and_truncate() -> Result<()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_tables_dump_is_restored_whole_over_the_table() -> Result<()> {
     let db = Database::new(&format!(
         "{REPORT} BEGIN; {} {INSERT}; COMMIT",
@@ -187,7 +187,7 @@ async fn a_tables_dump_is_restored_whole_over_the_table() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn an_install_adds_no_event_trigger_that_would_give_a_role_new_rights() -> Result<()> {
     let postgres = Postgres::start().await?;
     let roles = "CREATE ROLE keeper LOGIN; CREATE ROLE admin LOGIN SUPERUSER; CREATE ROLE no_login;
@@ -228,7 +228,7 @@ async fn an_install_adds_no_event_trigger_that_would_give_a_role_new_rights() ->
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_view_with_a_protected_name_must_not_pass_writes_to_an_unprotected_table() -> Result<()> {
     let server = "CREATE FOREIGN DATA WRAPPER w; CREATE SERVER s FOREIGN DATA WRAPPER w;";
     let tables = "ALTER TABLE report RENAME TO kept; CREATE TABLE bare (LIKE kept);
@@ -257,7 +257,7 @@ async fn a_view_with_a_protected_name_must_not_pass_writes_to_an_unprotected_tab
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_new_name_of_a_renamed_table_is_protected_too() -> Result<()> {
     for setup in ["", WITHOUT_EVENT_TRIGGER] {
         let db = Database::new(&format!("{setup} {REPORT}")).await?;
@@ -275,7 +275,7 @@ async fn the_new_name_of_a_renamed_table_is_protected_too() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn an_upgrade_notices_a_swap_under_the_last_release() -> Result<()> {
     let known = admission("r/1", 1);
     let setup = format!("{REPORT} {known} {}", SWAPS[0]);

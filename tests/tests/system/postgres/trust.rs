@@ -31,7 +31,7 @@ async fn needs_bundles(client: &Client, certificate: &str) -> Result<bool> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn chains_are_judged_as_epoch_core_judges_them() -> Result<()> {
     let now = now_s();
     let first = first_bundle(now);
@@ -99,7 +99,7 @@ async fn chains_are_judged_as_epoch_core_judges_them() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_new_key_a_retired_one_an_expired_bundle_and_a_statement_take_effect() -> Result<()> {
     let (now, invalid) = (now_s(), Some(Reason::CertificateInvalid));
     let postgres = guarded(&first_bundle(now - 7_200)).await?;
@@ -151,7 +151,7 @@ async fn a_new_key_a_retired_one_an_expired_bundle_and_a_statement_take_effect()
 
 /// Takes random steps with four root keys: the owner gives pins, and a writer imports bundles.
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn lists_of_pins_move_as_they_do_in_epoch_core() -> Result<()> {
     let mut random = epoch_tests::seed::rng(0)?;
     let now = now_s();

@@ -62,7 +62,7 @@ async fn expect_intact(db: &Database) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn takeovers_and_writes_go_on_during_an_upgrade() -> Result<()> {
     let db = released_guard().await?;
     let (rounds, is_done) = (LEVELS.map(|_| Cell::new(0)), Cell::new(false));
@@ -135,19 +135,19 @@ async fn upgrade_beside_open_transactions(have_written: bool) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn transactions_that_have_written_go_on_after_an_upgrade() -> Result<()> {
     upgrade_beside_open_transactions(true).await
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn transactions_with_an_older_snapshot_write_after_an_upgrade() -> Result<()> {
     upgrade_beside_open_transactions(false).await
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn calls_that_wait_for_a_fence_during_an_upgrade_get_the_right_answer() -> Result<()> {
     let db = released_guard().await?;
     let known: Vec<_> = (0..7).map(|id| write(id, 1)).collect();
@@ -183,7 +183,7 @@ async fn calls_that_wait_for_a_fence_during_an_upgrade_get_the_right_answer() ->
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn an_upgrade_does_not_wait_for_a_backup() -> Result<()> {
     let db = released_guard().await?;
     let tables = "SELECT string_agg('epoch_guard.' || tablename, ', ') FROM pg_tables
@@ -231,7 +231,7 @@ await pool.end();
 ";
 
 #[tokio::test]
-#[ignore = "needs tools (python, node, postgres): run scripts/test system"]
+#[ignore = "needs tools (python, node, postgres): run scripts/test all"]
 async fn todays_packages_write_before_and_after_an_upgrade() -> Result<()> {
     let cluster = Cluster::init_nodes(1, &[])?.started();
     let (mut cluster, postgres) = tokio::try_join!(cluster, Postgres::start())?;

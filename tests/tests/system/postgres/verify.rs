@@ -29,7 +29,7 @@ fn with_order_added(mut signature: [u8; 64]) -> [u8; 64] {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn ed25519_agrees_with_the_library() -> Result<()> {
     let mut cases: Vec<([u8; 32], Vec<u8>, Vec<u8>)> = Vec::new();
     for seed in 10..16 {
@@ -204,7 +204,7 @@ fn odd_texts() -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn certificates_are_judged_as_epoch_core_judges_them() -> Result<()> {
     let bundle = first_bundle(now_s());
     let postgres = guarded(&bundle).await?;
@@ -244,7 +244,7 @@ async fn certificates_are_judged_as_epoch_core_judges_them() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_certificate_is_verified_once_and_still_expires() -> Result<()> {
     let postgres = guarded(&first_bundle(now_s())).await?;
     let owner = connect(&postgres.url("test", "db")).await?;

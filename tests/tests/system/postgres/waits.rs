@@ -21,7 +21,7 @@ const OVERRIDE_WAITS: &str = "EXISTS (SELECT FROM pg_stat_activity
     WHERE query ~ 'pause_writers' AND wait_event_type IN ('Lock', 'Timeout'))";
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_pause_gives_way_to_a_writer_that_waits_for_the_altered_table() -> Result<()> {
     let db = Database::new(REPORT).await?;
     for writer_waits_first in [true, false] {
@@ -51,7 +51,7 @@ async fn a_pause_gives_way_to_a_writer_that_waits_for_the_altered_table() -> Res
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_migration_that_pauses_first_runs_between_two_writes() -> Result<()> {
     let db = Database::new(REPORT).await?;
     let holder = admission("r/1", 1);
@@ -74,7 +74,7 @@ async fn a_migration_that_pauses_first_runs_between_two_writes() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn an_override_that_waits_for_a_holder_honours_the_callers_time_outs() -> Result<()> {
     let holder = admission("r/1", 1);
     let db = Database::new(&format!("{REPORT} BEGIN; {holder} {WRITE}")).await?;
@@ -96,7 +96,7 @@ async fn an_override_that_waits_for_a_holder_honours_the_callers_time_outs() -> 
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_pause_gets_its_turn_among_long_transactions_that_overlap() -> Result<()> {
     let db = Database::new(REPORT).await?;
     let mut current = db.open("app", &admission("r/0", 1)).await?;
@@ -122,7 +122,7 @@ async fn a_pause_gets_its_turn_among_long_transactions_that_overlap() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_successor_ends_a_stalled_holder_for_which_a_pause_waits() -> Result<()> {
     let db = Database::new(SHORT_PATIENCE).await?;
     let stalled = db.open("app", &admission("a", 1)).await?;
@@ -137,7 +137,7 @@ async fn a_successor_ends_a_stalled_holder_for_which_a_pause_waits() -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn admissions_in_opposite_order_get_a_deadlock_error_despite_a_short_patience() -> Result<()>
 {
     let db = Database::new(SHORT_PATIENCE).await?;
@@ -159,7 +159,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    #[ignore = "needs tools (postgres): run scripts/test long"]
     async fn a_pause_without_a_time_out_gives_up_on_a_stalled_holder() -> Result<()> {
         let db = Database::new(REPORT).await?;
         let stalled = db.open("app", &admission("r/1", 1)).await?;

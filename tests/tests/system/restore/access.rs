@@ -5,11 +5,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Result, ensure};
-use epoch_launcher::LocalCluster;
 use epoch_tests::binaries::binary;
 use epoch_tests::cluster::{Cluster, array, text};
 use epoch_tests::command_line::{ProcessOutput, epochd, run};
 use epoch_tests::shell::Shell;
+use epochctl_drill::launcher::LocalCluster;
 use serde_json::json;
 
 /// Restores `last.backup` in the folder of `old` as one node, and does not start it.

@@ -16,7 +16,7 @@ const HELD: &str = "held";
 /// The far cluster advertises the near cluster's address, and is reached at another address, as
 /// through a tunnel.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn no_call_reaches_another_cluster_or_waits_for_an_address_that_drops_packets() -> Result<()>
 {
     let (mut near, mut far) = (Cluster::init_nodes(1, &[])?, Cluster::init_nodes(1, &[])?);

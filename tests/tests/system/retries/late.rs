@@ -65,7 +65,7 @@ async fn acquire(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_late_first_attempt_leaves_no_hidden_grant() -> Result<()> {
     let mut cluster = Cluster::init_single_as(&[])?;
     cluster.start_all().await?;

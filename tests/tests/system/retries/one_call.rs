@@ -14,7 +14,7 @@ use super::{SCOPE, check_one_epoch};
 const SESSIONS: &str = "/v1/sessions";
 
 fn open_and_acquire(holder: &str, number: u64) -> Value {
-    let first_sent_ms = epoch_clock::unix_ms();
+    let first_sent_ms = epoch_os::clock::unix_ms();
     json!({
         "holder": holder,
         "ttl": "10m",
@@ -24,7 +24,7 @@ fn open_and_acquire(holder: &str, number: u64) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_lost_answer_yields_one_session_and_one_epoch_and_a_late_copy_none() -> Result<()> {
     let mut cluster = Cluster::init()?;
     let proxies = Proxies::install(&mut cluster)?;
@@ -65,7 +65,7 @@ async fn a_lost_answer_yields_one_session_and_one_epoch_and_a_late_copy_none() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_malformed_acquire_opens_nothing() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let client = cluster.leader_client().await?;

@@ -110,7 +110,7 @@ pub(crate) async fn with_a_late_first_write(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_librarys_write_that_timed_out_never_undoes_later_ones() -> Result<()> {
     with_a_late_first_write(async |endpoint| {
         let client = Client::connect([endpoint.parse()?], Options::default())?;
@@ -124,7 +124,7 @@ async fn a_librarys_write_that_timed_out_never_undoes_later_ones() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_late_copy_of_a_command_changes_nothing_after_any_number_of_later_writes() -> Result<()> {
     let cluster = Cluster::init_single_as(&[])?.started().await?;
     let grant = hold(&cluster, "crawl").await?;
@@ -149,7 +149,7 @@ async fn a_late_copy_of_a_command_changes_nothing_after_any_number_of_later_writ
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_overtaken_retry_is_written_once_or_says_that_its_outcome_is_unknown() -> Result<()> {
     let cluster = Cluster::init_single_as(&[])?.started().await?;
     let grant = hold(&cluster, "crawl").await?;
@@ -174,11 +174,11 @@ async fn an_overtaken_retry_is_written_once_or_says_that_its_outcome_is_unknown(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn concurrent_tasks_and_processes_all_write_also_behind_a_faster_clock() -> Result<()> {
     let cluster = Cluster::init_single_as(&[])?.started().await?;
     let grant = hold(&cluster, "crawl").await?;
-    let hour_ahead_us = (epoch_clock::unix_ms() + 3_600_000) * 1_000;
+    let hour_ahead_us = (epoch_os::clock::unix_ms() + 3_600_000) * 1_000;
     let ahead = json!({"request_id": hour_ahead_us, "value": ""});
     write(&cluster, &grant, "PUT", ahead).await?.ok()?;
     let task = async |_| {
@@ -221,7 +221,7 @@ async fn write(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn over_json_the_answer_confirms_a_request_id_from_format_5_on() -> Result<()> {
     let cluster = Cluster::init_single_as(&["--format", "4"])?
         .started()
@@ -281,7 +281,7 @@ async fn over_json_the_answer_confirms_a_request_id_from_format_5_on() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_reissue_keeps_a_record_whose_ttl_has_run_out_under_its_holder() -> Result<()> {
     let cluster = Cluster::init_single_as(&[])?.started().await?;
     let (grant, witness) = (hold(&cluster, "kept").await?, hold(&cluster, "free").await?);

@@ -73,7 +73,7 @@ async fn release(cluster: &Cluster, case: Case) -> Result<ProcessOutput> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_release_that_worked_is_told_from_a_revocation() -> Result<()> {
     let mut cluster = Cluster::init_single_as(&[])?;
     cluster.start_all().await?;

@@ -54,7 +54,7 @@ async fn repeat(mut call: Call, shared: Arc<Shared>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_repeated_change_is_reported_as_done_and_a_wrong_name_is_not() -> Result<()> {
     let mut cluster = Cluster::init_single_as(&["--operator", "ops", "--format", "3"])?;
     let token = cluster.path().join("operator.token");

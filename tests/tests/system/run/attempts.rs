@@ -15,7 +15,7 @@ const REPLACED: [&str; 2] = ["replaced by attempt 3", "ATTEMPT_REPLACED"];
 const OPEN: &str = "session open --holder h --ttl 10m --task abc --attempt";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_retry_replaces_a_running_and_a_waiting_attempt_and_bars_a_late_one() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let job = RunJob::new(&shell, "job")?;
@@ -57,7 +57,7 @@ async fn a_retry_replaces_a_running_and_a_waiting_attempt_and_bars_a_late_one() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_command_that_does_not_notice_its_replacement_is_no_success() -> Result<()> {
     let (mut shell, proxies) = behind_a_proxy().await?;
     let job = RunJob::new(&shell, "job")?;
@@ -77,7 +77,7 @@ async fn a_command_that_does_not_notice_its_replacement_is_no_success() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_task_is_shown_and_can_be_cleared_once_it_has_no_session() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let opened = shell.json(format!("{OPEN} 3")).await?;
@@ -112,7 +112,7 @@ async fn a_task_is_shown_and_can_be_cleared_once_it_has_no_session() -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn half_an_attempt_or_a_bad_one_is_refused_without_a_node() -> Result<()> {
     for (flags, named) in [
         ("--task t", "--attempt"),

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::job::{RunJob, UNTIL_GO};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_bundle_file_drops_a_retired_key_that_the_command_does_not_use() -> Result<()> {
     let mut shell = Shell::with_nodes(3).await?;
     let job = RunJob::new(&shell, "job")?;

@@ -35,7 +35,7 @@ fn none_is_left(job: &RunJob<'_>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (python): run scripts/test system"]
+#[ignore = "needs tools (python): run scripts/test all"]
 async fn no_descendant_outlives_a_revoke_the_command_or_run() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let script = format!("{RUNAWAYS}; {UNTIL_GO}; exit 3");

@@ -45,7 +45,7 @@ pub(super) async fn never_resumes(job: &RunJob<'_>, run: Subprocess, reason: &st
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_revoke_ends_the_command_even_if_nobody_reads_the_messages() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     // After a loss the grace period is short, whatever `--grace` says.
@@ -68,7 +68,7 @@ async fn a_revoke_ends_the_command_even_if_nobody_reads_the_messages() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_command_that_stalls_or_whose_run_is_stopped_loses_its_scope() -> Result<()> {
     const TTL: &str = "--ttl 3s";
     let mut shell = Shell::with_nodes(1).await?;
@@ -94,7 +94,7 @@ async fn a_command_that_stalls_or_whose_run_is_stopped_loses_its_scope() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_command_that_is_cut_off_is_killed_before_another_holds_its_scope() -> Result<()> {
     let (mut shell, proxies) = behind_a_proxy().await?;
     let (next, endpoints) = (shell.session("next").await?, proxies.endpoints());

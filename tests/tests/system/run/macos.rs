@@ -42,7 +42,7 @@ async fn none_is_left(job: &RunJob<'_>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn without_a_subreaper_orphans_end_with_their_own_command() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let neighbour = RunJob::new(&shell, "exits")?;

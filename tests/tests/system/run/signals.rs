@@ -25,7 +25,7 @@ async fn ends(job: &RunJob<'_>, run: Subprocess, signals: &[Signal], code: i32) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn signals_reach_the_command_and_the_scope_is_released_after_it() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (term, int, hup, quit) = (Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT);
@@ -125,7 +125,7 @@ async fn a_suspended_command_resumes(job: &RunJob<'_>, signal: Signal) -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn no_signal_to_run_leaves_the_command_running() -> Result<()> {
     use Signal as S;
     let mut shell = Shell::with_nodes(1).await?;

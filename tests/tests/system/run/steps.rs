@@ -32,7 +32,7 @@ async fn is_refused(job: &RunJob<'_>, flags: &str, message: &str) -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn steps_beside_each_other_share_one_epoch_however_they_end_until_it_is_released()
 -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
@@ -82,7 +82,7 @@ async fn steps_beside_each_other_share_one_epoch_however_they_end_until_it_is_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_first_step_that_leaves_no_handle_does_not_keep_the_scope() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let job = RunJob::new(&shell, "job")?;
@@ -104,7 +104,7 @@ async fn a_first_step_that_leaves_no_handle_does_not_keep_the_scope() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_retry_or_a_later_step_stops_a_stuck_attempt_and_a_step_beside_it_follows() -> Result<()>
 {
     let mut shell = Shell::with_nodes(1).await?;
@@ -138,7 +138,7 @@ async fn a_retry_or_a_later_step_stops_a_stuck_attempt_and_a_step_beside_it_foll
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_guard_refuses_a_stuck_attempt_once_a_later_step_has_written() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let job = RunJob::new(&shell, "job")?;
@@ -162,7 +162,7 @@ async fn a_guard_refuses_a_stuck_attempt_once_a_later_step_has_written() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn with_permissions_a_handle_works_only_with_its_principals_credential() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let job = RunJob::new(&shell, "job")?;

@@ -15,7 +15,7 @@ pub(super) fn pid(id: impl ToString) -> Result<Pid> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn run_and_its_watchdog_each_end_the_command_if_the_other_is_killed() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     // Kill `run` as `kill -9 %1` does. A descendant that checks its lease during the grace period

@@ -60,7 +60,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (shell, postgres): run scripts/test slow"]
+    #[ignore = "needs tools (shell, postgres): run scripts/test long"]
     async fn guards_accept_far_epochs_only_after_both_statements() -> Result<()> {
         let mut shell = start(1).await?;
         let guards = Guards::install(&shell).await?;
@@ -80,7 +80,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_key_is_retired_although_the_bundle_was_renewed_in_the_future() -> Result<()> {
         let mut shell = start(3).await?;
         visit_the_future(&shell, 15).await?;
@@ -101,7 +101,7 @@ mod slow {
 
     /// No statement lets a guard accept epochs that are more than 366 days ahead.
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (shell, postgres): run scripts/test slow"]
+    #[ignore = "needs tools (shell, postgres): run scripts/test long"]
     async fn years_ahead_are_undone_by_an_earlier_backup() -> Result<()> {
         let mut shell = start(1).await?;
         let guards = Guards::install(&shell).await?;

@@ -84,7 +84,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn backups_resume_on_a_full_disk_once_fewer_are_kept() -> Result<()> {
         let mut cluster = Cluster::init_nodes(1, &["--backup-interval=1s"])?;
         let backups = cluster.path().join("backups").display().to_string();
@@ -104,7 +104,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn grants_resume_when_hung_disks_and_slow_links_are_repaired() -> Result<()> {
         let mut cluster = Cluster::init()?;
         cluster.make_bendable()?;
@@ -131,7 +131,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_shorter_history_makes_room_and_cleared_records_after_two_snapshots() -> Result<()> {
         const MIB: u64 = 1 << 20;
         let cluster = Cluster::init_nodes(1, &["--log-segment-bytes=65536"])?;
@@ -175,7 +175,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn the_intact_node_restores_what_a_lost_majority_has_forgotten() -> Result<()> {
         let (mut shell, _) = roll_a_majority_back().await?;
         shell.cluster.start_node(3)?;
@@ -186,7 +186,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_node_whose_leader_lacks_an_entry_restores_that_entry() -> Result<()> {
         let (mut shell, term) = roll_a_majority_back().await?;
         // Without this file, node 3 does not know what its peers had acknowledged.

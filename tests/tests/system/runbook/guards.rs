@@ -94,7 +94,7 @@ impl Guards {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (shell, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, postgres): run scripts/test all"]
 async fn each_guard_refuses_a_retired_key_once_it_is_updated() -> Result<()> {
     let mut shell = Shell::start(Cluster::init_single_as(&["--key-max-age=1s"])?).await?;
     let guards = Guards::install(&shell).await?;
@@ -118,7 +118,7 @@ async fn each_guard_refuses_a_retired_key_once_it_is_updated() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (shell, postgres): run scripts/test system"]
+#[ignore = "needs tools (shell, postgres): run scripts/test all"]
 async fn each_guard_refuses_the_grants_from_before_a_restore_once_it_is_updated() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let guards = Guards::install(&shell).await?;
@@ -142,7 +142,7 @@ async fn each_guard_refuses_the_grants_from_before_a_restore_once_it_is_updated(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (python): run scripts/test system"]
+#[ignore = "needs tools (python): run scripts/test all"]
 async fn a_jwt_library_drops_a_retired_key_when_its_cache_expires() -> Result<()> {
     let mut shell = Shell::start(Cluster::init_single_as(&["--key-max-age=1s"])?).await?;
     let old = new_grant(&shell).await?;

@@ -65,7 +65,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn an_expired_bundle_is_renewed_again_once_the_root_key_adds_the_new_keys() -> Result<()>
     {
         let mut shell = start_without_keys(&[2, 3])?;
@@ -85,7 +85,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn an_overdue_bundle_is_renewed_once_its_signers_run() -> Result<()> {
         let mut shell = start_without_keys(&[3])?;
         shell.cluster.all_ready().await?;
@@ -98,7 +98,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn grants_resume_at_once_after_all_keys_were_lost() -> Result<()> {
         let mut shell = Shell::with_nodes(3).await?;
         let old = new_grant(&shell).await?.certificate;
@@ -116,7 +116,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn all_stolen_keys_are_shut_out_without_waiting_for_the_new_ones() -> Result<()> {
         let mut shell = Shell::with_nodes(3).await?;
         let old = new_grant(&shell).await?.certificate;

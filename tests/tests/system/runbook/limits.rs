@@ -53,7 +53,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_ttl_keeps_old_intents_from_displacing_those_that_a_retry_needs() -> Result<()> {
         let mut shell = start(&[]).await?;
         let token = "permission token add worker --label only --out -";
@@ -87,7 +87,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_worker_outlives_its_token_with_a_successor_and_the_old_one_is_refused() -> Result<()>
     {
         let mut shell = start(&["--operator=ops"]).await?;
@@ -116,7 +116,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn clearing_old_records_or_raising_the_limit_lets_writes_in_again() -> Result<()> {
         let mut shell = start(&[]).await?;
         let token = "permission token add worker --label only --out -";

@@ -58,7 +58,7 @@ async fn restore_and_raise_the_fence(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_restored_store_refuses_the_replaced_holder_after_the_barrier() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let store = shell.cluster.path().join("store");
@@ -74,7 +74,7 @@ async fn a_restored_store_refuses_the_replaced_holder_after_the_barrier() -> Res
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn a_restored_repository_refuses_the_replaced_holder_after_the_barrier() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let server = GitServer::start(Transport::Path).await?;
@@ -97,7 +97,7 @@ async fn a_restored_repository_refuses_the_replaced_holder_after_the_barrier() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_restored_sqlite_file_refuses_the_replaced_holder_after_the_barrier() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let (client, scope) = (shell.http()?, Scope::parse(SCOPE)?);

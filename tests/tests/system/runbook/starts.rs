@@ -33,7 +33,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_node_serves_again_once_its_file_or_its_disk_is_back() -> Result<()> {
         let mut shell = Shell::with_nodes(3).await?;
         let data = shell.cluster.folder(NODE);
@@ -62,7 +62,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_node_does_without_its_own_seed_file_and_its_peers_file() -> Result<()> {
         let mut shell = Shell::with_nodes(3).await?;
         let data = shell.cluster.folder(NODE);
@@ -87,7 +87,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_missing_key_signs_again_once_it_is_back_and_the_offer_is_retired() -> Result<()> {
         let mut shell = Shell::with_nodes(3).await?;
         let keys = shell.cluster.folder(NODE).join("keys");
@@ -112,7 +112,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn a_node_stays_a_voter_if_the_process_on_its_copy_is_stopped() -> Result<()> {
         let mut shell = Shell::with_nodes(3).await?;
         let copy = shell.cluster.path().join("copy");
@@ -131,7 +131,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test slow"]
+    #[ignore = "takes long: run scripts/test long"]
     async fn the_clock_guard_is_active_again_once_a_majority_runs() -> Result<()> {
         let mut shell = Shell::with_nodes(3).await?;
         let client = shell.http()?.without_retries();

@@ -124,7 +124,7 @@ async fn the_archive_and_the_drills_record_verify_offline() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (shell): run scripts/test system"]
+#[ignore = "needs tools (shell): run scripts/test all"]
 async fn the_folder_and_the_repository_keep_their_fences_and_intents() -> Result<()> {
     let (mut cluster, ports) = (unpack()?, Ports::claim()?);
     start(&mut cluster, &ports).await?;

@@ -8,7 +8,7 @@ use epoch_tests::{load, wait};
 use super::assert_fields;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn every_node_serves_calls_status_and_metrics() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     // Waits until the JWKS has a key of each node.

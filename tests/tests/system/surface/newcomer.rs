@@ -10,7 +10,7 @@ use epoch_tests::shell::Shell;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_node_guides_a_worker_without_a_library() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let client = shell.http()?;

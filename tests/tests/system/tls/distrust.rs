@@ -19,7 +19,7 @@ fn new_ca() -> Result<Authority> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_node_that_keeps_a_certificate_of_the_dropped_ca_no_longer_votes() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, follower, stale] = cluster.roles().await?;
@@ -59,7 +59,7 @@ async fn a_node_that_keeps_a_certificate_of_the_dropped_ca_no_longer_votes() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_clients_open_connection_ends_with_its_certificate_or_its_ca() -> Result<()> {
     let mut cluster = Cluster::init_with_certificates()?;
     cluster.start_node(1)?;

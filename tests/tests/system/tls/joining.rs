@@ -44,7 +44,7 @@ async fn join(keys: &Path, token: &str, cas: &[&str], key: &str) -> Result<Proce
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_wrong_ca_is_refused_and_an_intermediate_joins_during_a_rotation() -> Result<()> {
     const UNTRUSTED: &[&str] = &["the cluster does not trust this CA"];
     let mut cluster = Shell::with_nodes(1).await?.cluster;

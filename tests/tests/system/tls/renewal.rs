@@ -16,7 +16,7 @@ use crate::ordinary_input::save_as_powershell;
 const FILES: [&str; 3] = ["client-ca.pem", "operator.pem", "operator-key.pem"];
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_client_uses_renewed_files_and_keeps_the_old_ones_while_they_are_broken() -> Result<()> {
     let mut shell = Shell::start(Cluster::init_with_certificates()?).await?;
     let mut other = Cluster::init_with_certificates()?;

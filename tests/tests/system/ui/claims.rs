@@ -9,7 +9,7 @@ use super::viewer::{Viewer, section};
 use super::{acquire_many, paged_scopes};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_revoke_keeps_its_age_and_only_a_known_scope_is_called_free() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let (client, viewer) = (cluster.client(1)?, Viewer::new(&cluster, 1)?);
@@ -39,7 +39,7 @@ async fn a_revoke_keeps_its_age_and_only_a_known_scope_is_called_free() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn scopes_in_their_lock_delay_are_not_free_and_do_not_end_the_list() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let (client, viewer) = (cluster.client(1)?, Viewer::new(&cluster, 1)?);
@@ -72,7 +72,7 @@ async fn scopes_in_their_lock_delay_are_not_free_and_do_not_end_the_list() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_empty_list_says_which_scopes_it_covers() -> Result<()> {
     let mut cluster = tenants().await?;
     let client = cluster.client(1)?;

@@ -55,7 +55,7 @@ async fn every_route_refuses(cluster: &Cluster, headers: Headers) -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn an_open_cluster_obeys_programs_under_any_name_and_no_foreign_page() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let client = cluster.client(1)?;
@@ -80,7 +80,7 @@ async fn an_open_cluster_obeys_programs_under_any_name_and_no_foreign_page() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_closed_cluster_refuses_a_foreign_page_even_with_an_operators_credential() -> Result<()> {
     let mut cluster = tenants().await?;
     for headers in FOREIGN {

@@ -47,7 +47,7 @@ pub(super) async fn signed_in(cluster: &Cluster, principal: &str) -> Result<View
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_browser_signs_in_with_a_token_and_its_cookie_opens_only_the_page() -> Result<()> {
     let mut cluster = tenants().await?;
     let mut stranger = Viewer::new(&cluster, 1)?;
@@ -86,7 +86,7 @@ async fn a_browser_signs_in_with_a_token_and_its_cookie_opens_only_the_page() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn signing_out_or_in_again_ends_the_cookie_and_its_streams_and_no_others() -> Result<()> {
     let mut cluster = tenants().await?;
     let other_browser = signed_in(&cluster, "ops").await?;
@@ -115,7 +115,7 @@ async fn signing_out_or_in_again_ends_the_cookie_and_its_streams_and_no_others()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_tenant_sees_only_what_it_may_read_and_only_while_it_may() -> Result<()> {
     let mut cluster = tenants().await?;
     let client = cluster.client(1)?.clone();
@@ -176,7 +176,7 @@ async fn a_tenant_sees_only_what_it_may_read_and_only_while_it_may() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_tenant_cannot_tell_whether_anothers_scope_is_held_was_held_or_never_was() -> Result<()> {
     let mut cluster = tenants().await?;
     let (client, team) = (cluster.client(1)?, signed_in(&cluster, "team").await?);
@@ -217,7 +217,7 @@ async fn a_tenant_cannot_tell_whether_anothers_scope_is_held_was_held_or_never_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn every_viewer_learns_of_a_rollback_but_only_an_operator_of_its_scope() -> Result<()> {
     let mut cluster = tenants().await?;
     let client = cluster.client(1)?.clone();

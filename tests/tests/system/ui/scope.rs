@@ -20,7 +20,7 @@ fn tells(html: &str, id: &str, parts: &[&str]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_follower_tells_who_held_a_scope_and_why_it_ended_even_without_a_quorum() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, follower, other] = cluster.roles().await?;
@@ -71,7 +71,7 @@ async fn a_follower_tells_who_held_a_scope_and_why_it_ended_even_without_a_quoru
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn any_name_has_a_page_and_stays_text() -> Result<()> {
     const MARKUP: &str = r#""></title><img src=x>"#;
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
@@ -115,7 +115,7 @@ async fn any_name_has_a_page_and_stays_text() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_timeline_begins_with_the_raise_and_its_pages_have_each_grant_once() -> Result<()> {
     let mut cluster = Cluster::init_as(&["--format", "2"])?.started().await?;
     let leader = cluster.leader().await?;
@@ -155,7 +155,7 @@ async fn a_timeline_begins_with_the_raise_and_its_pages_have_each_grant_once() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test system"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn a_lost_file_of_the_history_shows_as_a_gap() -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?;
     cluster.set_environment(1, "EPOCHD_HISTORY_MAX_BYTES", "1MiB")?;

@@ -24,7 +24,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (python, node): run scripts/test slow"]
+    #[ignore = "needs tools (python, node): run scripts/test long"]
     async fn a_key_that_was_retired_during_a_freeze_is_refused_at_the_thaw() -> Result<()> {
         let cluster = Cluster::init_single_as(&["--key-max-age", "10s"])?;
         let mut cluster = cluster.started().await?;
@@ -59,7 +59,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs tools (python, node): run scripts/test slow"]
+    #[ignore = "needs tools (python, node): run scripts/test long"]
     async fn after_a_trial_restore_the_verifiers_recover_once_the_cluster_has_a_quorum()
     -> Result<()> {
         let mut cluster = Cluster::start().await?;

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Once};
 use std::time::Duration;
 
-use epoch_resolver::Resolver;
+use epoch_os::resolver::Resolver;
 use hyper::Uri;
 
 /// How often the addresses are refreshed. While lookups are slow, a connection uses the previous

@@ -1,7 +1,7 @@
 //! The folder of the `epochctl run` process under which this wrapper runs.
 //!
 //! When its scope is lost, `run` kills all descendants, except a wrapper that has announced an open
-//! call here. `open_calls.rs` in `epochctl-supervisor` defines these files.
+//! call here. `supervisor/open_calls.rs` in `epochctl` defines these files.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

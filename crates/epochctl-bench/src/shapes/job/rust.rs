@@ -37,16 +37,16 @@ struct EtcdLease {
 
 impl EtcdLease {
     async fn open(mut etcd: EtcdConnection) -> Result<Self> {
-        let renewed = epoch_clock::boot();
+        let renewed = epoch_os::clock::boot();
         let id = etcd.open_for(TTL).await?;
         Ok(Self { etcd, id, renewed })
     }
 
     async fn renew_if_due(&mut self) -> Result<()> {
-        if epoch_clock::since(self.renewed) < RENEW_EVERY {
+        if epoch_os::clock::since(self.renewed) < RENEW_EVERY {
             return Ok(());
         }
-        self.renewed = epoch_clock::boot();
+        self.renewed = epoch_os::clock::boot();
         let mut answers = self.etcd.keep_alive(stream::iter([self.id])).await?;
         answers.next().await.context("a keepalive has no answer")?
     }
@@ -94,7 +94,7 @@ async fn work(mut way: Way, mut database: PgConnection, body: String, tally: Tal
             scope: format!("jobs/{id}"),
             body: &body,
         };
-        let began = epoch_clock::boot();
+        let began = epoch_os::clock::boot();
         let granted = match &mut way {
             Way::Epochd(client, form) => {
                 Box::pin(job.on_epochd(client, *form, &mut database)).await?
@@ -102,7 +102,7 @@ async fn work(mut way: Way, mut database: PgConnection, body: String, tally: Tal
             Way::Etcd(lease) => job.on_etcd(lease, &mut database).await?,
             Way::LeaseTable => job.on_lease_table(&mut database).await?,
         };
-        tally.record(granted - began, epoch_clock::since(began));
+        tally.record(granted - began, epoch_os::clock::since(began));
     }
     Ok(())
 }
@@ -119,7 +119,7 @@ impl Job<'_> {
         let scope = self.scope.parse()?;
         let request = client.hold(&scope, &"bench".parse()?, OpenOptions::new(TTL));
         let grant = request.send().await?;
-        let granted = epoch_clock::boot();
+        let granted = epoch_os::clock::boot();
         if form == JobForm::TokenColumn {
             self.write_with_token(grant.epoch().get(), database).await?;
         } else {
@@ -163,7 +163,7 @@ impl Job<'_> {
     ) -> Result<Duration> {
         lease.renew_if_due().await?;
         let held = lease.etcd.acquire(&lease.id, self.scope.clone()).await?;
-        let granted = epoch_clock::boot();
+        let granted = epoch_os::clock::boot();
         self.write_with_token(held.epoch, database).await?;
         lease.etcd.release(&lease.id, held).await?;
         Ok(granted)
@@ -174,7 +174,7 @@ impl Job<'_> {
         // `fetch_all` reads to the end of the answer, which comes after the commit.
         let epoch = claim.fetch_all(&mut *database).await?.pop();
         let epoch: i64 = epoch.context("a new scope is held")?;
-        let granted = epoch_clock::boot();
+        let granted = epoch_os::clock::boot();
         let write = sqlx::query(SQL.checked_write).bind(self.id).bind(self.body);
         let written = write.bind(&self.scope).bind(epoch).execute(&mut *database);
         let rows = written.await?.rows_affected();

@@ -216,7 +216,7 @@ fn facts(status: &v1::StatusResponse, rows_max: usize) -> String {
     if let Some(history) = status.leader.and(status.history) {
         rows.push((
             "history since",
-            times::moment(history.since_ms, epoch_clock::unix_ms()),
+            times::moment(history.since_ms, epoch_os::clock::unix_ms()),
         ));
     }
     for dispensable in DISPENSABLE_FACTS {

@@ -8,12 +8,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::supervisor::signals::CaughtSignals;
 use clap::value_parser;
 use epoch_core::{Holder, Pins, Reason, Scope};
 use epoch_lab::Recording;
 use epochctl_drill::report::Section;
 use epochctl_drill::{CredentialFile, DRILLS, Drill, NotRun, RunningCluster, Settings, Target};
-use epochctl_supervisor::signals::CaughtSignals;
 use indicatif::ProgressBar;
 use tokio_util::sync::CancellationToken;
 

@@ -1,7 +1,7 @@
 //! Parses the arguments of `git push`.
 
+use crate::git::{KnownOption, OptionValue, PushArguments};
 use clap::{Arg, ArgAction, ArgMatches};
-use epochctl_git::{KnownOption, OptionValue, PushArguments};
 
 #[derive(Debug)]
 pub(crate) struct GitPushArgs(pub(super) PushArguments);

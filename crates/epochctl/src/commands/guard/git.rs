@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use crate::git::HookSettings;
+use crate::git::install::{self, BranchRule, Changes, Installation};
 use epoch_core::Pins;
-use epochctl_git::HookSettings;
-use epochctl_git::install::{self, BranchRule, Changes, Installation};
 use serde_json::json;
 
 use super::git_hook;

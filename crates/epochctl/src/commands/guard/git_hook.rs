@@ -1,11 +1,11 @@
-//! `guard git-hook`, which a git server runs for each push. [`epochctl_git::hook`] decides.
+//! `guard git-hook`, which a git server runs for each push. [`crate::git::hook`] decides.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
+use crate::git::{hook, refusal_line};
+use crate::supervisor::signals;
 use epoch_guard::proc_receive::Push;
-use epochctl_git::{hook, refusal_line};
-use epochctl_supervisor::signals;
 
 use crate::exit::{CliError, CliResult};
 use crate::output::{Printer, remark};

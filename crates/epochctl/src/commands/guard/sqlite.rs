@@ -120,8 +120,13 @@ impl Repairable for GuardedFile<'_> {
     }
 
     async fn replace(&mut self, found: &Ahead, fresh: &Fresh<'_>) -> CliResult<bool> {
-        SqliteGuard::replace_ahead(&self.db, found, fresh.certificate, epoch_clock::unix_ms())
-            .map_err(|error| failed(self.file, &error))
+        SqliteGuard::replace_ahead(
+            &self.db,
+            found,
+            fresh.certificate,
+            epoch_os::clock::unix_ms(),
+        )
+        .map_err(|error| failed(self.file, &error))
     }
 }
 

@@ -54,7 +54,7 @@ impl KeySignArgs {
         let issued_at_s = newest
             .terms()
             .issued_at_s
-            .max(epoch_clock::unix_ms() / 1_000);
+            .max(epoch_os::clock::unix_ms() / 1_000);
         let keys = next_keys(newest, &self.add, &self.remove, issued_at_s)?;
         let signed = root
             .sign_replacement(newest, issued_at_s, keys)

@@ -48,14 +48,14 @@ fn target(text: &str) -> Result<Target, &'static str> {
 
 impl OkToStopArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult {
-        let begun = epoch_clock::boot();
+        let begun = epoch_os::clock::boot();
         let mut allowed_since = None;
         let mut printed = String::new();
         loop {
             match self.ask(cli).await {
                 Ok(node) => {
-                    let since = *allowed_since.get_or_insert_with(epoch_clock::boot);
-                    if epoch_clock::since(since) >= STEADY_FOR {
+                    let since = *allowed_since.get_or_insert_with(epoch_os::clock::boot);
+                    if epoch_os::clock::since(since) >= STEADY_FOR {
                         let answer = json!({ "node": node, "ok_to_stop": true });
                         return cli
                             .printer
@@ -64,7 +64,7 @@ impl OkToStopArgs {
                 }
                 // Waiting cannot mend a wrong argument or credential.
                 Err(no) if no.code != UNAVAILABLE => return Err(no),
-                Err(no) if epoch_clock::since(begun) >= self.wait.unwrap_or_default() => {
+                Err(no) if epoch_os::clock::since(begun) >= self.wait.unwrap_or_default() => {
                     return Err(no);
                 }
                 Err(no) => {

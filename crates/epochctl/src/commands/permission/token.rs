@@ -111,7 +111,7 @@ impl TokenAddArgs {
         }
         // The expiry is computed by this machine's clock. `permission list` shows the cluster's own
         // figure.
-        let now_ms = epoch_clock::unix_ms();
+        let now_ms = epoch_os::clock::unix_ms();
         let expires_ms = self.ttl.map(|ttl| now_ms + duration::ceil_ms(ttl));
         let expiry = match expires_ms {
             Some(ms) => format!("it expires at {}", times::moment(ms, now_ms)),

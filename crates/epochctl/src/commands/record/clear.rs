@@ -77,7 +77,7 @@ impl RecordClearArgs {
 
     /// Returns the scope and the revision of each record to delete.
     async fn select(&self, client: &Client) -> CliResult<Vec<(Scope, u64)>> {
-        let ago = |age| epoch_clock::unix_ms().saturating_sub(duration::ceil_ms(age));
+        let ago = |age| epoch_os::clock::unix_ms().saturating_sub(duration::ceil_ms(age));
         let newest_ms = self.older_than.map_or(u64::MAX, ago);
         let request = v1::ListRecordsRequest {
             prefix: self.prefix.clone().unwrap_or_default(),

@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use crate::supervisor::RunFolder;
 use epoch_client::{Client, Grant};
-use epochctl_supervisor::RunFolder;
 use tokio::time::{Instant, sleep};
 
 use crate::chain::SuppliedChain;

@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
+use crate::supervisor::signals::CaughtSignals;
+use crate::supervisor::{GracePeriod, ProcessTree, RunFolder, refresh_certificate, supervise};
 use epoch_client::{Client, Grant};
-use epochctl_supervisor::signals::CaughtSignals;
-use epochctl_supervisor::{GracePeriod, ProcessTree, RunFolder, refresh_certificate, supervise};
 
 use super::args::RunArgs;
 use super::errors::{lost, not_started, ran_out, run_failed, watchdog_died};

@@ -1,8 +1,8 @@
 //! The errors of `run`. Their exit codes begin at 124, so that they differ from the command's own.
 
+use crate::supervisor::StartError;
 use epoch_client::{Error, ErrorKind, Grant, GrantLoss};
 use epoch_core::Reason;
-use epochctl_supervisor::StartError;
 
 use crate::exit::{CliError, RUN_CANNOT_EXECUTE, RUN_FAILED, RUN_LOST, RUN_NOT_FOUND};
 

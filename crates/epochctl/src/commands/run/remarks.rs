@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use epochctl_supervisor::{GracePeriod, Intervention};
+use crate::supervisor::{GracePeriod, Intervention};
 
 use crate::args::TTL_MAX;
 use crate::output::remark;

@@ -7,9 +7,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use crate::supervisor::signals::CaughtSignals;
 use epoch_client::{Error, Grant};
 use epoch_core::Reason;
-use epochctl_supervisor::signals::CaughtSignals;
 
 use super::errors::run_failed;
 use crate::exit::{CliError, CliResult, RUN_LOST};

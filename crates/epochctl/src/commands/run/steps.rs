@@ -6,9 +6,9 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use crate::supervisor::signals::CaughtSignals;
 use epoch_client::{Client, Grant, Step};
 use epoch_core::GrantHandle;
-use epochctl_supervisor::signals::CaughtSignals;
 use tokio::time::timeout;
 
 use super::args::RunArgs;

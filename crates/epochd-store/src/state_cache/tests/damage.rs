@@ -72,7 +72,7 @@ mod slow {
 
     /// Damages `EPOCH_DAMAGES` folders, with random choices from `EPOCH_SEED`.
     #[test]
-    #[ignore = "needs an optimised build: run scripts/test slow"]
+    #[ignore = "needs an optimised build: run scripts/test long"]
     fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
         let panics = contain_panics();
         let seed = number_from_env("EPOCH_SEED", 1);

@@ -136,7 +136,7 @@ impl Service {
 
     async fn verify(&self, token: &str) -> Result<Arc<Certificate>> {
         let (_, trust, first) = self.cluster.get().context("not started")?;
-        let now_ms = epoch_clock::unix_ms();
+        let now_ms = epoch_os::clock::unix_ms();
         if self.has(Mistake::NoAudienceCheck) {
             let any = epoch_core::Verifier::pinned(trust.verifier().trust().context("no trust")?);
             let any = any.with_any_audience().with_signatures(2);

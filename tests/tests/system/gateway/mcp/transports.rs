@@ -20,7 +20,7 @@ fn result_of(call: &Value) -> Value {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn over_http_the_body_decides_and_a_call_outlives_its_stream() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let mut wire = Http::start(&site, TOOLS, true).await?;
@@ -200,7 +200,7 @@ async fn a_broken_stream_is_resumed(site: &Site, wire: &mut Http) -> Result<()> 
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn wrappers_share_a_ledger_reread_the_certificate_and_outlast_their_client() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let old = site.grant("a").await?;

@@ -13,7 +13,7 @@ use super::{LOST, assert_recorded, revoke};
 use crate::gateway::site::Site;
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn relays_on_two_hosts_send_one_mail_and_no_late_one() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let grant = site.grant(SCOPE).await?;
@@ -35,7 +35,7 @@ async fn relays_on_two_hosts_send_one_mail_and_no_late_one() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_revoke_kills_the_relay_and_lets_its_call_end() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let run = harness::run_of(&site, &[SCOPE], relay(&site, "", STDIO)?)?;
@@ -51,7 +51,7 @@ async fn a_revoke_kills_the_relay_and_lets_its_call_end() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_relay_sends_nothing_to_a_bare_server() -> Result<()> {
     let mut site = Site::sqlite().await?;
     site.put("certificate", "secret")?;
@@ -69,7 +69,7 @@ async fn a_relay_sends_nothing_to_a_bare_server() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_wrapped_server_inherits_none_of_epochds_variables() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let mut command = site.command("stdio --scope a")?;

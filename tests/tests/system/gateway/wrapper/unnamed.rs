@@ -43,7 +43,7 @@ async fn time_out(site: &Site, wrapper: &mut Wrapper, name: &str, id: u32) -> Re
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_repetition_of_an_unanswered_write_is_refused() -> Result<()> {
     let mut site = Site::sqlite().await?;
     site.put("certificate", &site.grant(SCOPE).await?.certificate)?;
@@ -74,7 +74,7 @@ async fn the_repetition_of_an_unanswered_write_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn under_a_task_an_unnamed_write_is_refused() -> Result<()> {
     let mut site = Site::sqlite().await?;
     site.put("certificate", &site.grant(SCOPE).await?.certificate)?;
@@ -88,7 +88,7 @@ async fn under_a_task_an_unnamed_write_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_step_has_one_unnamed_write() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let mut grant = site.grant(SCOPE).await?;
@@ -117,7 +117,7 @@ async fn a_step_has_one_unnamed_write() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn a_write_that_has_failed_keeps_the_name_of_its_step() -> Result<()> {
     let mut site = Site::sqlite().await?;
     site.put("certificate", &site.grant(SCOPE).await?.certificate)?;
@@ -134,7 +134,7 @@ async fn a_write_that_has_failed_keeps_the_name_of_its_step() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_wrapper_knows_its_task_although_the_client_drops_the_variables() -> Result<()> {
     let mut site = Site::sqlite().await?;
     let wrapper = site.command("stdio --scope-prefix jobs/")?.into_std();
@@ -164,7 +164,7 @@ async fn the_wrapper_knows_its_task_although_the_client_drops_the_variables() ->
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres): run scripts/test system"]
+#[ignore = "needs tools (postgres): run scripts/test all"]
 async fn the_same_rules_hold_behind_a_relay() -> Result<()> {
     let mut site = Site::sqlite().await?;
     site.put("certificate", &site.grant(SCOPE).await?.certificate)?;

@@ -10,7 +10,7 @@ use super::{
 use crate::postgres::{INCARNATION, claims, signed};
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn only_unused_scopes_go_and_every_matching_floor_binds() -> Result<()> {
     let db = Database::new().await?;
     db.run("SELECT forget('jobs/slow/', '90d')").await?;
@@ -65,7 +65,7 @@ async fn only_unused_scopes_go_and_every_matching_floor_binds() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_scope_stays_while_a_call_is_open_or_lately_resolved() -> Result<()> {
     let db = Database::new().await?;
     for scope in ["jobs/done", "jobs/doubt", "jobs/flying"] {
@@ -110,7 +110,7 @@ async fn write_from_an_old_snapshot(db: &Database, level: &str, scope: &str) -> 
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn no_snapshot_hides_a_floor() -> Result<()> {
     let db = Database::new().await?;
     let refusals = [BELOW_FLOOR, SERIALIZATION_FAILURE, SERIALIZATION_FAILURE];
@@ -134,7 +134,7 @@ async fn no_snapshot_hides_a_floor() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_writer_that_waits_for_a_sweep_meets_its_floor() -> Result<()> {
     const LOCKED: &str = "SELECT FROM epoch_guard.fence FOR UPDATE";
     const DELETED: &str = "SELECT epoch_guard.sweep()";
@@ -177,7 +177,7 @@ async fn a_writer_that_waits_for_a_sweep_meets_its_floor() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_forged_fence_is_never_forgotten_and_only_its_owner_replaces_it() -> Result<()> {
     let forged = "ffffffff-ffff-7fff-8fff-ffffffffffff";
     let db = Database::new().await?;

@@ -5,7 +5,7 @@ use anyhow::Result;
 use super::{DONE, Database, LEVELS, admit_once, answer, begin_call, certificate, finish_call};
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<()> {
     let db = Database::new().await?;
     for revision in ["1", "2", "3"] {
@@ -44,7 +44,7 @@ async fn a_write_and_a_call_are_replayed_until_their_lifetime_ends() -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_failure_lasts_as_long_as_an_intent() -> Result<()> {
     let db = Database::new().await?;
     let named = begin_call("named", 1);
@@ -62,7 +62,7 @@ async fn a_failure_lasts_as_long_as_an_intent() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn an_older_gateway_can_neither_guess_nor_erase_an_intent() -> Result<()> {
     let db = Database::new().await?;
     let named = begin_call("call", 1);
@@ -81,7 +81,7 @@ async fn an_older_gateway_can_neither_guess_nor_erase_an_intent() -> Result<()> 
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn an_id_is_used_again_while_a_sweep_deletes_it() -> Result<()> {
     let db = Database::new().await?;
     for level in LEVELS {
@@ -112,7 +112,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    #[ignore = "needs tools (postgres): run scripts/test long"]
     async fn a_lookup_reads_no_other_intent_of_a_busy_scope_among_one_time_scopes() -> Result<()> {
         let db = Database::new().await?;
         let fill = "ALTER TABLE intent SET (autovacuum_enabled = off);

@@ -13,7 +13,7 @@ use super::super::{INCARNATION, connect, first_bundle, now_s, pin};
 use super::{BELOW_FLOOR, Database, admit, admit_once, answer, epoch_now};
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn the_owner_sets_rules_and_a_real_grant_is_forgotten() -> Result<()> {
     let (mut shell, postgres) = installed().await?;
     let database = format!("--database {}", postgres.url("test", "db"));
@@ -75,7 +75,7 @@ async fn the_owner_sets_rules_and_a_real_grant_is_forgotten() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn an_upgrade_passes_an_open_write_but_the_first_rule_waits_for_it() -> Result<()> {
     let postgres = Postgres::start().await?;
     let url = postgres.url("test", "postgres");
@@ -114,7 +114,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    #[ignore = "needs tools (postgres): run scripts/test long"]
     async fn a_floor_survives_a_dump_a_reseed_and_lost_sequences() -> Result<()> {
         let db = Database::new().await?;
         db.run(&admit("jobs/a", 2)).await?;

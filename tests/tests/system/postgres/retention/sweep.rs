@@ -8,7 +8,7 @@ use super::{
 };
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn an_open_transaction_has_swept_nothing_and_its_commit_waits_for_nobody() -> Result<()> {
     const IMMEDIATE: &str = "SET CONSTRAINTS ALL IMMEDIATE;";
     let db = Database::new().await?;
@@ -44,7 +44,7 @@ async fn an_open_transaction_has_swept_nothing_and_its_commit_waits_for_nobody()
 }
 
 #[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test system"]
+#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
 async fn a_sweep_respects_what_has_happened_since_its_snapshot() -> Result<()> {
     let db = Database::new().await?;
     for level in LEVELS {
@@ -90,7 +90,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    #[ignore = "needs tools (postgres): run scripts/test long"]
     async fn ten_periods_of_jobs_leave_as_many_rows_as_two() -> Result<()> {
         let all_rows = "SELECT sum(rows_in(oid)) FROM pg_class
         WHERE relnamespace = 'epoch_guard'::regnamespace AND relkind = 'r'";
@@ -119,7 +119,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (postgres): run scripts/test slow"]
+    #[ignore = "needs tools (postgres): run scripts/test long"]
     async fn a_batch_reads_only_its_own_pages() -> Result<()> {
         let db = Database::new().await?;
         // Let PostgreSQL make its query plans while the tables are tiny.

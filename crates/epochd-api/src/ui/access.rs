@@ -1,0 +1,16 @@
+//! The permission that a viewer needs for each page.
+
+use crate::{Needs, Rpc};
+use epochd_machine::Verb;
+
+/// The overview page needs the same permission as the Status call. Each part of the page then shows
+/// only what the viewer may read.
+pub(crate) const PAGE: Rpc = Rpc {
+    name: "/ui",
+    needs: Needs::AnyPermission,
+};
+
+pub(crate) const SCOPE_PAGE: Rpc = Rpc {
+    needs: Needs::Verb(Verb::Read),
+    ..PAGE
+};
