@@ -43,7 +43,8 @@ pub mod tls;
 pub mod waiter;
 
 pub use epoch_os::clock;
-pub use epochctl_drill::launcher::{eventually, folder, ports, procfs, proxy, wait};
+pub use epochctl_drill::eventually;
+pub use epochctl_drill::launcher::{folder, ports, procfs, proxy, wait};
 
 /// Returns the hash under which a cluster stores a bearer token.
 pub fn token_hash(token: &str) -> String {

@@ -56,7 +56,6 @@ pub use self::fence::fuzz_fence;
 pub(crate) use self::plan::{KnownOption, OptionValue, PlanError, PushArguments};
 pub(crate) use self::program::{Stream, terminate_running_git};
 pub(crate) use self::protocol::{Pusher, refusal_line};
-pub(crate) use self::push::{Doubt, FencedPush, GitMessage, PushError, PushOutput};
-pub(crate) use self::remark::Remark;
+pub(crate) use self::push::{FencedPush, PushError, PushOutput};
 pub(crate) use self::repository::{Git, needs_other_repository};
 pub(crate) use self::settings::HookSettings;

@@ -89,7 +89,6 @@ pub use crate::git::fuzz_fence;
 const VERSION: &str = epochd_version::version!();
 
 /// Runs the command that this process's arguments name.
-#[must_use]
 pub fn main() -> ExitCode {
     // This program is also the watchdog of `run`, and the hook of a git server.
     if let Some(code) = watchdog::main().or_else(commands::git_hook::main) {

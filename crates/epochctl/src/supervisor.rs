@@ -43,5 +43,5 @@ pub(crate) mod watchdog;
 pub(crate) use self::folder::{RunFolder, is_abandoned, refresh_certificate};
 pub(crate) use self::grace::GracePeriod;
 pub(crate) use self::lease_deadline::LeaseDeadline;
-pub(crate) use self::supervise::{CommandExit, Intervention, supervise};
+pub(crate) use self::supervise::{Intervention, supervise};
 pub(crate) use self::tree::{ProcessTree, StartError};

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::launcher::{eventually, wait};
+use crate::eventually;
+use crate::launcher::wait;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_core::{Epoch, Reason, Scope};

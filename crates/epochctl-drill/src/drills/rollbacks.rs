@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::launcher::{eventually, folder, wait};
+use crate::eventually;
+use crate::launcher::{folder, wait};
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_core::{Cursor, Reason};

@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use crate::launcher::{eventually, wait};
+use crate::eventually;
+use crate::launcher::wait;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::v1;
 use epoch_core::{Bundle, BundleKey, Pins, Reason, RootKey, SignedBundle, SigningKey};

@@ -8,7 +8,6 @@ use epoch_core::{NameError, PinError, Scope, StoredTrustError};
 /// Why a repository, or what the guard stores in it, cannot be used. The variants' field `name`
 /// holds the name of a git ref.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub(crate) enum RepositoryError {
     #[error("cannot run git: {0}")]
     CannotRunGit(#[source] io::Error),

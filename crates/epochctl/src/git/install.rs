@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use epoch_core::{Pin, Pins, Trust};
 
 pub(crate) use self::error::InstallError;
+pub(crate) use self::rule::BranchRule;
 use self::rule::branch_name;
-pub(crate) use self::rule::{BranchRule, RuleError};
 use crate::git::remark::Remark;
 use crate::git::repository::Git;
 use crate::git::script;

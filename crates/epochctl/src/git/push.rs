@@ -24,7 +24,7 @@ use epoch_guard::HAS_PLANTED_BUGS;
 use epoch_guard::document::{Accepted, Action, FenceDocument, NOTICE_TRY, Transition, backoff};
 use epoch_lab::planted::Bug;
 
-pub(crate) use self::error::{Doubt, GitMessage, PushError};
+pub(crate) use self::error::{Doubt, PushError};
 use self::failure::failure;
 use self::memory::FenceMemory;
 use self::recovery::check_not_landed;

@@ -9,7 +9,6 @@ use crate::git::error::RepositoryError;
 
 /// A problem that the user should know of, although the operation goes on.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub(crate) enum Remark {
     #[error("the fence has moved, and still admits this grant; pushing again")]
     FenceMoved,

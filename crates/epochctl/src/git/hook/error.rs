@@ -10,7 +10,6 @@ use crate::git::settings::GUARD_REF;
 
 /// Why the hook refuses a push.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub(crate) enum HookError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
@@ -30,7 +29,6 @@ impl From<Refusal> for HookError {
 
 /// How a push differs from a fenced one.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub(crate) enum Fault {
     #[error("has no certificate")]
     NoCertificate,

@@ -6,7 +6,6 @@ use crate::git::error::RepositoryError;
 
 /// Why the guard was not installed, changed or removed.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub(crate) enum InstallError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),

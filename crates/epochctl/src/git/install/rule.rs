@@ -11,7 +11,6 @@ pub(crate) struct BranchRule {
 
 /// The reason why a text cannot be parsed as a rule.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub(crate) enum RuleError {
     #[error("write it as BRANCH=SCOPE")]
     NoScope,

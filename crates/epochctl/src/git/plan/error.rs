@@ -4,7 +4,6 @@ use crate::git::fence::FENCE_REFS;
 
 /// The reason why a fenced push cannot be made from these arguments and settings. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub(crate) enum PlanError {
     #[error("the remote {remote} has several URLs, and each has its own fence")]
     SeveralUrls { remote: String },

@@ -12,7 +12,6 @@ use crate::git::settings::GUARD_REF;
 
 /// Why a push or a barrier has failed.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub(crate) enum PushError {
     #[error(transparent)]
     Plan(#[from] PlanError),
@@ -86,7 +85,6 @@ pub(crate) enum PushError {
 
 /// The reason why the outcome of a push is unknown.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub(crate) enum Doubt {
     #[error("the connection failed, and the fence does not show the push yet{0}")]
     Disconnected(GitMessage),

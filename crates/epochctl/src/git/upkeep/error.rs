@@ -9,7 +9,6 @@ use crate::git::plan::PlanError;
 /// Why a command of the repository's owner has stopped. What it did until then stays in effect,
 /// and it can be repeated.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub(crate) enum UpkeepError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
