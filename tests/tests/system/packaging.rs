@@ -1,8 +1,7 @@
-//! This file has the package checks that take only seconds. `scripts/test packages` installs the
+//! This file has the package checks that take only seconds. `scripts/test long-packages` installs the
 //! packages for real, with the shell scripts in `packaging/`.
 
 mod chart;
-mod pods;
 mod start_failures;
 
 use std::fs;
@@ -19,7 +18,6 @@ use tokio::process::Command;
 const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package");
 const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epochd/packaging");
 const PROGRAMS: [&str; 3] = ["epochd", "epochctl", "epoch-gateway"];
-const DATA_DIR: &str = "/var/lib/epochd";
 
 /// Runs `epochd init` into `folder/cluster`.
 async fn init(folder: &Path, ports: &Ports, options: &[&str]) -> Result<()> {

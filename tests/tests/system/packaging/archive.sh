@@ -10,6 +10,6 @@ bin/epochd dev 2>dev.log &
 await ctl status
 write_data
 check_data
-test -s share/bash-completion/completions/epochctl -a -s share/doc/epochd/packaging/kubernetes.yaml
+test -s share/bash-completion/completions/epochctl -a -s share/doc/epochd/packaging/chart/Chart.yaml
 test -s share/doc/epochd/monitoring/alerts.yml -a -s share/doc/epochd/docs/operate/ui.png
 bin/epoch-gateway --version

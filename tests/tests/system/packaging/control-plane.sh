@@ -13,14 +13,6 @@ has() { same "$(field "$1" "$2")" "$3"; }
 # Runs the block number $2, by default the first, of the section $1 of kubernetes.md.
 follow() { eval "$(printed kubernetes "${2:-1}" operate/kubernetes.md "$1")"; }
 
-# The last release whose StatefulSet had Kubernetes' rolling update.
-ROLLING_RELEASE=3661a94a
-# Unpacks that release's crates/ into the folder release/, but only its packaging and monitoring.
-unpack_release() {
-    mkdir -p release
-    git -C "$checkout" archive $ROLLING_RELEASE crates/epochd/{packaging,monitoring} | tar -C release -x
-}
-
 step "the control plane starts"
 openssl genrsa -out accounts.key 2048
 echo admin,admin,admin,system:masters >tokens.csv

@@ -148,7 +148,7 @@ await ctl status
 same "$(ctl record get kept)" 'the record'
 shut_down
 
-step "an upgrade from the old package keeps data and changed settings, and turns backups on"
+step "an upgrade from the old package keeps data and changed settings"
 cp old/*.deb upgraded/root/
 boot upgraded
 inside sh -ec "$(printed debian 1 | head -n 1)"

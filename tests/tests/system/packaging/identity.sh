@@ -90,7 +90,6 @@ for namespace in agents epochd; do
     kubectl create serviceaccount -n $namespace default
 done
 kubectl create serviceaccount -n agents worker
-kubectl apply -n epochd -f "$checkout/crates/epochd/packaging/kubernetes.yaml"
 epochd init --out cluster --operator ops >/dev/null
 export EPOCHCTL_TOKEN_FILE=cluster/operator.token
 start_nodes
@@ -99,15 +98,14 @@ refused --issuer-credentials epochctl identity put a --issuer https://$NAME --au
 stop "${nodes[@]}"
 
 step "identity.md lets a service account in"
-eval "$(block 'sh identity' 1)"
+ISSUER=https://$NAME
 block yaml 1 | kubectl apply -f -
-# Provide the files that a kubelet would give the nodes.
+# Give the nodes what the chart and a kubelet would.
 install -D certs/apiserver.crt $ACCOUNT/ca.crt
 renew_tokens
-setting=$(kubectl set env -n epochd statefulset/epochd -c epochd --list | grep ^EPOCHD_ISSUER)
-export "${setting?}"
+export EPOCHD_ISSUER_CREDENTIALS=$ISSUER=$ACCOUNT
 start_nodes
-eval "$(block 'sh identity' 2)"
+eval "$(block 'sh identity' 1)"
 epochctl --token-file worker.token run reports/note --holder reports/1 --ttl 20s -- \
     sh -c 'touch working; while [ -e working ]; do sleep 0.2; done' &
 worker=$!
@@ -150,7 +148,7 @@ start_api_server second.key
 await refused 'not among the known keys' login "$bound"
 
 step "identity.md changes to a key file"
-eval "$(block 'sh identity' 3)"
+eval "$(block 'sh identity' 2)"
 still_held
 rm working
 wait $worker

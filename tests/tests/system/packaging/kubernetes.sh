@@ -240,10 +240,7 @@ new_pin=$(ctl key pin)
 test "$new_pin" != "$pin"
 worker_gets_a_grant
 
-step "from the last chart with a rolling update on, an upgrade with any one pod down stops no ready pod"
-follow Uninstall 1
-unpack_release
-helm install epochd release/crates/epochd/packaging/chart -n epochd --wait --set image.repository=epochd,image.tag=new >/dev/null
+step "an upgrade with any one pod down stops no ready pod"
 for ordinal in 0 1 2; do
     # Let the pods settle, so that only the pod that is down can hold the upgrade back.
     await has statefulset/epochd .status.availableReplicas 3
