@@ -25,6 +25,16 @@ jobs:
       - uses: ./.github/actions/tools
       - run: .ci/run
 
+  macos-lints:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/tools
+      - run: scripts/check --macos
+
   clients:
     strategy:
       fail-fast: false

@@ -14,25 +14,25 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        tier: [slow, soak, versions, packages]
+        part: [simulation, soak, cluster, drills, resources, clients, release, upgrade, oldest, newest, libraries, packages]
     runs-on: ubuntu-24.04
     # Some tools come from Debian, and the packages' tests boot containers of their own.
     container:
       image: rust:1.100-bookworm
       options: --init --privileged --volume /var/tmp
-    timeout-minutes: 300
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # Some tests build earlier commits.
+          # Some tests build the last release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
-      - run: scripts/test ${{ matrix.tier }}
+      - run: scripts/test long-${{ matrix.part }}
       - if: failure()
         uses: actions/upload-artifact@v5
         with:
-          name: failed-tests-${{ matrix.tier }}
+          name: failed-tests-${{ matrix.part }}
           path: target/failed-tests
 
   fuzz:

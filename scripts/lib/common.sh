@@ -12,12 +12,9 @@ target=${CARGO_TARGET_DIR:-target}
 export CARGO_TARGET_DIR=$target
 
 PROGRAMS=(epochd epochctl epoch-gateway)
-# The last release. A program that compiles against its public crates must still compile.
+# The last release. The tests upgrade its clusters, guards and workers, and compare its crates' API.
 # shellcheck disable=SC2034
 LAST_RELEASE_COMMIT=ef3c6c9f
-# An earlier release. The tests upgrade a cluster from it and downgrade again, and assert how it behaves.
-# shellcheck disable=SC2034
-ROLLING_UPGRADE_COMMIT=ef3c6c9f
 
 # fail MESSAGE [EXIT_CODE]
 fail() {

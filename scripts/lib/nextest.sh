@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# How scripts/test calls cargo-nextest. The functions act on the tier $tier, and on the tests whose
-# names contain one of $filters.
+# How scripts/test calls cargo-nextest. The functions act on the tier $tier, and on the tests that
+# match the filterset $selected and whose names contain one of $filters.
 
 # The cargo options that select the build to test.
 build=(--workspace)
@@ -21,11 +21,9 @@ start_session() {
 
 # nextest SUBCOMMAND OPTION...
 nextest() {
-    local selection=(--profile "$tier" --run-ignored "${ignored:-all}")
-    case $tier in
-    core) selection=() ;;
-    system) selection=(--profile system --run-ignored only) ;;
-    esac
+    local selection=(--filterset "$selected")
+    [[ $tier == core ]] || selection+=(--run-ignored "${ignored:-all}")
+    [[ $tier != long-* ]] || selection+=(--profile long)
     "$tools/nextest/bin/cargo-nextest" nextest "$@" "${build[@]}" --locked "${selection[@]}" -- "${filters[@]}"
 }
 
@@ -49,14 +47,14 @@ provide_tools() {
     done
 }
 
-# run_tests TITLE [OPTION...]: runs the selected tests, with further options for nextest.
+# run_tests TITLE: runs the selected tests.
 run_tests() {
     local threads=(--test-threads "$jobs")
     $is_captured || threads=(--no-capture)
     # The tests of one run share one `initdb`. The previous run may have had another PostgreSQL.
     local -x EPOCHD_TEST_POSTGRES_TEMPLATE=$scratch/postgres
     rm -rf "$EPOCHD_TEST_POSTGRES_TEMPLATE"
-    logged "$1" nextest run --no-tests pass "${threads[@]}" "${@:2}" || true
+    logged "$1" nextest run --no-tests pass "${threads[@]}" || true
 }
 
 # logged TITLE COMMAND...: runs a command, records its result for print_results, and returns its status.

@@ -14,6 +14,8 @@ use_tools() {
         postgres*) export EPOCHD_POSTGRES_BIN=${EPOCHD_POSTGRES_BIN:-$folder/env/bin} ;;
         s3) export EPOCHD_STORES_BIN=${EPOCHD_STORES_BIN:-$folder/bin} ;;
         node | mcp-conformance) PATH=$tools/nodejs/bin:$PATH ;;
+        last-release) export EPOCHD_LAST_PROGRAMS=$folder/programs ;;
+        last-wheel) export EPOCHD_LAST_WHEEL=$folder/python ;;
         go) export GOPATH=$folder/root/usr/share/gocode ;;
         esac
     done
@@ -34,4 +36,13 @@ tools_in_reasons() {
 need_tools() {
     "$checkout/scripts/tools" "$@" || return
     use_tools "$@"
+}
+
+# build_python_package SOURCES BUILD_FOLDER OPTION...: builds the Python package of a checkout, and
+# installs it with the tool uv.
+build_python_package() {
+    CARGO_TARGET_DIR=$2 MATURIN_PEP517_ARGS='--profile dev' \
+        "$tools/uv/bin/uv" pip install --quiet --no-cache --reinstall-package epochd "${@:3}" \
+        --constraint "$checkout/tests/tools/requirements.txt" \
+        --build-constraint "$checkout/crates/epochd/packaging/requirements.txt" "$1/crates/epoch-python"
 }

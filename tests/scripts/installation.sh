@@ -7,8 +7,6 @@ source "$checkout/scripts/lib/tools.sh"
 source "$checkout/crates/epochd/packaging/common.sh"
 source "$checkout/crates/epochd/packaging/toolchain.sh"
 
-# The oldest commit whose data an upgrade must keep.
-OLD_COMMIT=efe258c
 PARTS=(archive debian hosts container kubernetes manifests identity)
 
 IFS=', ' read -ra parts <<<"${EPOCHD_PARTS:-${PARTS[*]}}"
@@ -24,10 +22,8 @@ need iproute2 jq openssl
 ! boots_debian || need debootstrap systemd-container
 
 if upgrades; then
-    export_commit $OLD_COMMIT
-    # Only the old version's behaviour matters, so the build need not be optimised.
-    (cd "$target/$OLD_COMMIT" && CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --target-dir target -p epochd -p epochctl)
-    old_binaries=$target/$OLD_COMMIT/target/debug
+    need_tools last-release
+    old_binaries=$(checked_binaries "$EPOCHD_LAST_PROGRAMS")
 fi
 if [[ -n ${EPOCHD_BIN:-} ]]; then
     binaries=$(realpath -e "$(dirname "$EPOCHD_BIN")")
@@ -54,19 +50,12 @@ clean_up() {
 trap clean_up EXIT
 mkdir "$cgroup"
 
-if upgrades; then
-    # The old commit has no gateway, so it is packaged with the new one.
-    mkdir "$work/old-binaries"
-    cp "$old_binaries"/{epochd,epochctl} "$binaries/epoch-gateway" "$work/old-binaries"
-    old_binaries=$(checked_binaries "$work/old-binaries")
-fi
-
 # Runs a part with its own mounts, processes, cgroups and network. All of them end with it.
 isolated() {
     mkdir "$cgroup/$1"
     (
         echo $BASHPID >"$cgroup/$1/cgroup.procs"
-        export checkout binaries old_binaries
+        export checkout binaries old_binaries LAST_RELEASE_COMMIT
         exec timeout --foreground --signal=KILL 45m \
             unshare --mount --net --pid --cgroup --ipc --uts --mount-proc --kill-child \
             bash "$checkout/tests/tests/system/packaging/$1.sh" </dev/null
@@ -81,7 +70,7 @@ clean_system() {
 
 # Packages the old and the new programs in the given formats, into old/ and new/.
 package_both() {
-    "$checkout/scripts/package" --binaries "$old_binaries" --version "0.0.0-$OLD_COMMIT" --out old "$@"
+    "$checkout/scripts/package" --binaries "$old_binaries" --version "0.0.0-$LAST_RELEASE_COMMIT" --out old "$@"
     "$checkout/scripts/package" --binaries "$binaries" --out new "$@"
 }
 

@@ -17,21 +17,24 @@ cat >scripts/tools <<'END'
 echo "$1" >>requested
 [ "$1" != "${BROKEN:-}" ]
 END
-mkdir src
-touch src/lib.rs
-printf '[package]\nname = "epochd-machine"\nedition = "2024"\n[workspace]\n' >Cargo.toml
-# nextest refuses a configuration that names a binary which the workspace lacks.
-for binary in $(grep -oE 'binary\(\w+' .config/nextest.toml | cut -c8- | sort --unique); do
-    [[ $binary == epochd_machine ]] || printf '[[test]]\nname = "%s"\npath = "src/lib.rs"\n' "$binary"
-done | sed '/"system"/ { n; s|src/lib|tests/system| }' >>Cargo.toml
+# nextest refuses a filter that names a package or a binary which the workspace lacks.
+mkdir -p src machine/src
+touch src/lib.rs machine/src/lib.rs
+printf '[package]\nname = "epochd-machine"\nedition = "2024"\n' >machine/Cargo.toml
+printf '[package]\nname = "epoch-tests"\nedition = "2024"\n[workspace]\nmembers = ["machine"]\n' >Cargo.toml
+for binary in $(grep -ohE 'binary\(\w+' .config/nextest.toml scripts/lib/long.sh | cut -c8- | sort --unique); do
+    touch "tests/$binary.rs"
+done
 cat >tests/system.rs <<'END'
 #[test] fn passes() {}
-#[test] #[ignore = "needs tools (a, b): run scripts/test system"] fn needs_tools() {}
+#[test] #[ignore = "needs tools (a, b): run scripts/test all"] fn needs_tools() {}
 #[test] #[ignore] fn panics() { println!("{}", "noise\n".repeat(99)); panic!("the cause") }
 #[test] #[ignore] fn leaves_a_server() {
     std::process::Command::new("sh").args(["-c", "exec 9>lock; flock 9; sleep 999 >/dev/null 2>&1 &"]).status().unwrap();
 }
 mod packages { #[test] #[ignore] fn is_left_out() { panic!("it ran") } }
+mod drills { mod slow { #[test] #[ignore] fn is_a_drill() {} } }
+mod other { mod slow { #[test] #[ignore] fn fits_no_subject() {} } }
 END
 cargo generate-lockfile --quiet --offline
 
@@ -45,14 +48,19 @@ expect() {
 }
 
 expect 0 'core: *1 test run: 1 passed*Other tiers'
-expect 1 'system: *3 tests run: 2 passed*1 failed*FAIL*panics*the cause' all
+expect 1 'all: *4 tests run: 3 passed*1 failed*FAIL*panics*the cause' all
 flock --wait 60 lock true || fail "a test's server was left running"
 expect 1 'it ran' is_left_out
-expect 2 "'sytsem' is no tier" passes sytsem
-expect 2 "'passes' is no tier, and is in no test's name in system" system passes
-BROKEN=b expect 1 'b could not be installed' system needs_tools
+expect 2 "'lnog' is no tier" passes lnog
+expect 2 "long has no part 'long-drill'" long-drill
+expect 2 "'passes' is no tier, and is in the name of no selected test" long-cluster passes
+# Each long test is in exactly one part.
+expect 0 'long-drills *drills::slow::is_a_drill*long-libraries *is_left_out' long --list
+listed=$(scripts/test long --list 2>/dev/null | grep -c ::)
+((listed == 3)) || fail "the parts of long have $listed long tests, not 3"
+BROKEN=b expect 1 'b could not be installed' all needs_tools
 rm requested
-expect 0 '1 passed' system leaves_a_server
+expect 0 '1 passed' all leaves_a_server
 [[ $(<requested) == nextest ]] || fail "a test without tools had these installed: $(<requested)"
 BROKEN=nextest expect 0 'test result: ok*Other tiers'
-BROKEN=nextest expect 1 'this needs cargo-nextest' system
+BROKEN=nextest expect 1 'this needs cargo-nextest' all

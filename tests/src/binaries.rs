@@ -92,12 +92,16 @@ pub fn in_checkout(program: &str) -> Command {
     command
 }
 
-/// Returns the `epochd` of the earlier release that the upgrade tests start from:
-/// `ROLLING_UPGRADE_COMMIT` in `scripts/lib/common.sh`.
-pub fn last_release() -> Result<PathBuf> {
-    let path = env::var_os("EPOCHD_RELEASE_BIN");
-    let advice = "EPOCHD_RELEASE_BIN is not set: run scripts/test long";
+/// Returns the folder with the programs of the last release. The tool `last-release` builds them.
+pub fn last_programs() -> Result<PathBuf> {
+    let path = env::var_os("EPOCHD_LAST_PROGRAMS");
+    let advice = "EPOCHD_LAST_PROGRAMS is not set: run scripts/test long";
     Ok(path.context(advice)?.into())
+}
+
+/// Returns the `epochd` of the last release.
+pub fn last_release() -> Result<PathBuf> {
+    Ok(last_programs()?.join("epochd"))
 }
 
 /// A file that `scripts/tools` has installed, such as `python/venv/bin/python`.

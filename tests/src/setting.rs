@@ -1,4 +1,4 @@
-//! Reads the sizes of tests from the environment, through which `scripts/test soak` raises them.
+//! Reads the sizes of tests from the environment, through which `scripts/test long` raises them.
 
 use std::env;
 

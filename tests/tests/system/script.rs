@@ -57,8 +57,6 @@ mod packages {
         crates,
         #[ignore = "needs root and tools (python, kubernetes, helm, compose): run scripts/test long"]
         installation,
-        #[ignore = "takes long: run scripts/test long"]
-        macos,
         #[ignore = "needs tools (shell, node, runtimes, postgres, pgbouncer, temporal, valkey): run scripts/test long"]
         runtimes,
         #[ignore = "needs tools (cargo-semver-checks): run scripts/test long"]
