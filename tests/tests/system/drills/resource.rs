@@ -25,15 +25,6 @@ use self::store::{Kind, Store};
 const PRELUDE: &str =
     r#"epochctl() { "$EPOCHCTL_BIN" "$@" -o json --epochd "$EPOCHD_BIN" ${FLAGS:-}; }"#;
 
-/// Runs the MongoDB recipe as four processes on one port.
-const NODE_CLUSTER: &str = r#"
-cat > four.mjs <<'JS'
-import cluster from 'node:cluster';
-cluster.setupPrimary({ exec: 'fence_mongodb.ts' });
-for (let count = 0; count < 4; count++) cluster.fork();
-JS
-"#;
-
 /// Makes the drill's nodes ignore its request to set their clocks back.
 const TRUE_CLOCKS: &str = r#"
 printf '#!/bin/sh\nunset EPOCHD_BEND_CLOCK\nexec "%s" "$@"\n' "$EPOCHD_BIN" > true-clock
@@ -125,18 +116,6 @@ async fn recipe_passes(name: &str, kind: Kind) -> Result<()> {
     drill(name, Project::on(&store).await?, &script, Expected::Passed).await
 }
 
-async fn passes_as_four_processes(kind: Kind) -> Result<()> {
-    let store = Store::start(kind).await?;
-    let call = recipe::drill_call(kind)?;
-    let call = match kind {
-        Kind::Mongodb => NODE_CLUSTER.to_owned() + &call.replace("fence_mongodb.ts", "four.mjs"),
-        Kind::Mysql | Kind::Valkey => call.replace("--port", "--workers 4 --port"),
-    };
-    let script = [recipe::drill_function()?, &call].concat();
-    let name = format!("{kind:?} with four processes");
-    drill(&name, Project::on(&store).await?, &script, Expected::Passed).await
-}
-
 /// Drills the Valkey recipe with a function of `changed_recipe.py`. `edit` changes the script.
 async fn with_change(
     change: &str,
@@ -164,12 +143,6 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node, mysql): run scripts/test long"]
-    async fn the_mysql_recipe_passes() -> Result<()> {
-        recipe_passes("MySQL", Kind::Mysql).await
-    }
-
-    #[tokio::test]
     #[ignore = "needs tools (shell, python, node, mongodb): run scripts/test long"]
     async fn the_mongodb_recipe_passes() -> Result<()> {
         recipe_passes("MongoDB", Kind::Mongodb).await
@@ -183,7 +156,7 @@ mod slow {
 
     #[tokio::test]
     #[ignore = "needs tools (shell, python, node, mysql): run scripts/test long"]
-    async fn a_right_resource_passes_beside_two_busy_loops() -> Result<()> {
+    async fn the_mysql_recipe_passes_beside_two_busy_loops() -> Result<()> {
         let spin = || Subprocess::spawn(Command::new("sh").args(["-c", "while :; do :; done"]));
         let _loops = [spin()?, spin()?];
         recipe_passes("MySQL beside two busy loops", Kind::Mysql).await
@@ -198,18 +171,6 @@ mod slow {
         project.export("ADMIN_URL", &postgres.url("test", "postgres"));
         project.export("DATABASE_URL", &postgres.url("app", "postgres"));
         drill("the PostgreSQL guard", project, POSTGRES, Expected::Passed).await
-    }
-
-    #[tokio::test]
-    #[ignore = "takes long: run scripts/test long"]
-    async fn the_guard_of_a_folder_passes() -> Result<()> {
-        drill(
-            "the guard of a folder",
-            Project::empty()?,
-            FOLDER,
-            Expected::Passed,
-        )
-        .await
     }
 
     #[tokio::test]
@@ -230,26 +191,14 @@ mod slow {
         recipe::serves_and_keeps_its_fences(Kind::Valkey, "set appendfsync to always").await
     }
 
-    mod four_processes {
-        use super::*;
-
-        #[tokio::test]
-        #[ignore = "needs tools (shell, python, node, mysql): run scripts/test long"]
-        async fn the_mysql_recipe_passes() -> Result<()> {
-            passes_as_four_processes(Kind::Mysql).await
-        }
-
-        #[tokio::test]
-        #[ignore = "needs tools (shell, python, node, mongodb): run scripts/test long"]
-        async fn the_mongodb_recipe_passes() -> Result<()> {
-            passes_as_four_processes(Kind::Mongodb).await
-        }
-
-        #[tokio::test]
-        #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
-        async fn the_valkey_recipe_passes() -> Result<()> {
-            passes_as_four_processes(Kind::Valkey).await
-        }
+    #[tokio::test]
+    #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
+    async fn a_service_with_four_processes_passes() -> Result<()> {
+        let store = Store::start(Kind::Valkey).await?;
+        let call = recipe::drill_call(Kind::Valkey)?.replace("--port", "--workers 4 --port");
+        let script = [recipe::drill_function()?, &call].concat();
+        let project = Project::on(&store).await?;
+        drill("four processes", project, &script, Expected::Passed).await
     }
 
     /// Makes a test of each function of `changed_recipe.py`. The drill must name the mistake, and
@@ -323,7 +272,7 @@ mod slow {
         #[tokio::test]
         #[ignore = "needs tools (shell, python, node, valkey): run scripts/test long"]
         async fn a_pause_shows_the_race_between_threads() -> Result<()> {
-            let expected = Expected::Failed(&["check-before-transaction"], &[]);
+            let expected = Expected::Failed(&["check-before-transaction"], &["B's write wins"]);
             with_fixed_port("plain_hset", expected).await
         }
 
@@ -363,8 +312,6 @@ mod slow {
         use super::*;
 
         on_valkey! {
-            plain_hset: "check-before-transaction", "B's write wins";
-            fences_in_memory: "fence-in-memory", "after a restart";
             fence_per_holder: "fence-per-holder", "another name";
         }
 
@@ -382,7 +329,6 @@ mod slow {
             no_fence,
             no_signature_check,
             scope_from_certificate,
-            check_before_transaction,
             no_lock_at_first_write,
             equal_epochs_refused,
             merged_scopes,

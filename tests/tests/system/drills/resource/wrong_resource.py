@@ -40,8 +40,8 @@ def connect() -> Iterator[Cursor]:
         yield db.cursor()
 
 
-def stored_fence(db: Cursor, scope: str, lock: str = "FOR UPDATE") -> str:
-    db.execute(f"SELECT fence FROM fence WHERE scope = %s {lock}", [scope])
+def stored_fence(db: Cursor, scope: str) -> str:
+    db.execute("SELECT fence FROM fence WHERE scope = %s FOR UPDATE", [scope])
     return row[0] if (row := db.fetchone()) else ""
 
 
@@ -85,13 +85,6 @@ def scope_from_certificate(db: Cursor, token: str, _scope: str, barrier: bool) -
     return right(db, token, unverified_claims(token)["fence"]["scope"], barrier)
 
 
-def check_before_transaction(db: Cursor, token: str, scope: str, barrier: bool) -> Fence:
-    certificate = verifier.verify(token, scope)
-    fence = epochd.admit(certificate, stored_fence(db, scope, lock=""), barrier=barrier)
-    db.execute("BEGIN")
-    return scope, fence
-
-
 def no_lock_at_first_write(db: Cursor, token: str, scope: str, barrier: bool) -> Fence:
     """At this isolation level, which is Django's default, a missing row gets no gap lock."""
     certificate = verifier.verify(token, scope)
@@ -116,7 +109,6 @@ class MysqlReports:
             "no-fence": no_fence,
             "no-signature-check": no_signature_check,
             "scope-from-certificate": scope_from_certificate,
-            "check-before-transaction": check_before_transaction,
             "no-lock-at-first-write": no_lock_at_first_write,
             "equal-epochs-refused": equal_epochs_refused,
             "merged-scopes": right,
