@@ -1,6 +1,7 @@
 //! These tests cause the runbook's incidents, apply its remedies, and check that each remedy cures.
-//! A remedy that needs another subject's harness is tested there, as in `forming/lost.rs` and
-//! `gateway/remedies.rs`.
+//! `manual/rehearsal.sh` has the remedies that the page prints as blocks of commands. A remedy that
+//! needs another subject's harness is tested there, as in `forming/lost.rs`, `health/warnings.rs`
+//! and `gateway/remedies.rs`.
 
 mod clocks;
 mod disks;

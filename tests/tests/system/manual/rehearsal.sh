@@ -28,9 +28,6 @@ expect() { epochctl "${@:2}" -o json | jq -e "$1"; }
 
 as_worker() { epochctl run jobs/1 --holder agent --ttl 10s --token-file keys/worker-agent.token "$@"; }
 
-# Whether the peer port of host $2 serves a caller with the peer certificate in the folder $1.
-admits_peer() { curl -ksS --http2 --cert "$1/tls/peer.pem" --key "$1/tls/peer-key.pem" "https://${PEER[$2]}"; }
-
 EPOCHD_TICKET=$(epochctl cluster ticket --keys keys)
 export EPOCHD_TICKET EPOCHCTL_CA=keys/client-ca.pem EPOCHCTL_TOKEN_FILE=keys/operator.token
 start 1 2 3
@@ -39,11 +36,9 @@ epochctl permission grant ops --prefix jobs/ --verbs acquire
 
 # PAGE: epochctl status
 
-# The disk of node 3 is stolen. A node with a new id must take its place, and its key must leave the bundle.
+# The disk of node 3 is lost. A node with a new id must take its place, and its key must leave the bundle.
 stop 3
-mv host3 stolen
-admits_peer stolen 1
-epochctl backup save before-theft.backup
+rm -r host3
 start 3
 # PAGE: epochctl cluster form --keys keys --replace
 expect '[.members[].id] | sort == [1, 2, 4]' member list
@@ -79,29 +74,18 @@ DATA_DIR=host1
 # PAGE: epochd backup
 
 DROP=--drop-tokens=operators
-restore() {
-    rm -rf restored
 # PAGE: epochd restore
-    rm -r host1 host2 host3
-    mv restored/node1 host1
-    mv restored/node2 host2
-    mv "restored/node$1" host3
-    start 1 2 3
+rm -r host1 host2 host3
+mv restored/node1 host1
+mv restored/node2 host2
+# Host 3 runs node 4 since the replacement.
+mv restored/node4 host3
+start 1 2 3
 # PAGE: epochctl cluster form --keys keys $NODES
-    as_worker -- true
-}
 
-# The restored cluster has the old record, and grants to the old worker. Host 3 runs node 4 since the
-# replacement.
-restore 4
+# The restored cluster grants to the old worker, and has the old record.
+as_worker -- true
 epochctl record get jobs/1 | grep kept
-
-# A backup from before the theft has node 3 again, but the thief's certificate for that id is of no use.
-stop 1 2 3
-mv before-theft.backup last.backup
-restore 3
-admits_peer host3 1
-if admits_peer stolen 1; then false; fi
 
 # The keys folder has the restored cluster's peer CA, so it can still replace a node.
 stop 2

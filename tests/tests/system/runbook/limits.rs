@@ -1,4 +1,4 @@
-//! This file tests "A token expires" and "Records fill up".
+//! This file tests "Records fill up".
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, number};
@@ -11,8 +11,8 @@ use super::{becomes_healthy, finding};
 
 const HOUR_MS: i64 = 3_600_000;
 
-async fn start(init: &[&str]) -> Result<Shell> {
-    let mut cluster = Cluster::init_single_as(init)?;
+async fn start() -> Result<Shell> {
+    let mut cluster = Cluster::init_single_as(&[])?;
     cluster.make_bendable()?;
     Shell::start(cluster).await
 }
@@ -55,7 +55,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test long"]
     async fn a_ttl_keeps_old_intents_from_displacing_those_that_a_retry_needs() -> Result<()> {
-        let mut shell = start(&[]).await?;
+        let mut shell = start().await?;
         let token = "permission token add worker --label only --out -";
         let token = shell.table(token).await?;
         let client = shell.http()?.with_token(Some(token.trim()));
@@ -88,37 +88,8 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test long"]
-    async fn a_worker_outlives_its_token_with_a_successor_and_the_old_one_is_refused() -> Result<()>
-    {
-        let mut shell = start(&["--operator=ops"]).await?;
-        let operate = async |line: &str| {
-            let line = format!("permission {line} --token-file operator.token");
-            shell.json(line).await
-        };
-        let works_with = async |token: &str| {
-            let job = format!("run jobs/1 --holder worker --ttl 1m --token-file {token} -- true");
-            anyhow::Ok(shell.run(job).await?.code == Some(0))
-        };
-        operate("grant worker --prefix jobs/ --verbs acquire").await?;
-        operate("token add worker --label old --ttl 10h --out old.token").await?;
-        shell.cluster.bend(1, 9 * HOUR_MS)?;
-        let status = async || shell.json("status --token-file operator.token").await;
-        eventually!(status().await?["health"]["findings"][0]["kind"] == "token_expiring");
-
-        operate("token add worker --label new --ttl 10h --out new.token").await?;
-        ensure!(works_with("old.token").await? && works_with("new.token").await?);
-        operate("token remove worker old").await?;
-        ensure!(!works_with("old.token").await?);
-        eventually!(status().await?["health"]["verdict"] == "healthy");
-        shell.cluster.bend(1, 11 * HOUR_MS)?;
-        eventually!(works_with("new.token").await?);
-        shell.cluster.unharmed()
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "takes long: run scripts/test long"]
     async fn clearing_old_records_or_raising_the_limit_lets_writes_in_again() -> Result<()> {
-        let mut shell = start(&[]).await?;
+        let mut shell = start().await?;
         let token = "permission token add worker --label only --out -";
         let token = shell.table(token).await?;
         let client = shell.http()?.with_token(Some(token.trim()));
