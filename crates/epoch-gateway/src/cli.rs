@@ -10,10 +10,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 
-use crate::ledger::place;
 use crate::mcp::stdio::{Front, Relay};
 use crate::operate::{Init, Operation};
-use crate::settings::{Settings, WrongSettings};
+use crate::settings::{Settings, WrongSettings, ledger_place};
 use crate::{http, mcp};
 
 /// Fences an HTTP API or an MCP server: a worker that was replaced can no longer write to it.
@@ -89,7 +88,7 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
         Some(Command::Stdio { flags, server }) => (*flags, server),
         None => (cli.flags, Vec::new()),
     };
-    place::refuse_password(&flags).context(WrongSettings)?;
+    ledger_place::refuse_password(&flags).context(WrongSettings)?;
     // Drills and tests set this variable, so that the gateway ends if they are killed.
     if std::env::var("EPOCHD_DIE_WITH_PARENT").is_ok_and(|value| value == "true") {
         crate::platform::die_with_parent()?;
@@ -113,7 +112,7 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
     match server.split_first() {
         Some((program, arguments)) => {
             let settings = settings.for_stdio();
-            place::refuse_role_at_worker(&flags, &settings).context(WrongSettings)?;
+            ledger_place::refuse_role_at_worker(&flags, &settings).context(WrongSettings)?;
             mcp::stdio::wrap(&settings, program, arguments, stop).await
         }
         None => http::server::serve(flags, settings, stop)

@@ -10,7 +10,7 @@ use epoch_core::{Certificate, Epoch, Pins, Reason, Scope, SignedBundle, VerifyEr
 use epoch_os::clock::unix_ms;
 use futures::future::BoxFuture;
 
-use crate::settings::{Settings, WrongSettings};
+use crate::settings::{Settings, WrongSettings, ledger_place};
 
 pub(crate) trait Cluster: Send + Sync {
     /// Checks the signatures, the audience and the validity of a certificate. A valid certificate
@@ -47,7 +47,7 @@ impl RemoteCluster {
         let trust = TrustSettings {
             audience: settings.audience.clone(),
             signatures: settings.signatures.map_or(1, usize::from),
-            file: settings.trust_file(&pins),
+            file: ledger_place::trust_file(settings, &pins),
             // Refetch the trust bundles after a short time. A gateway may start before its cluster
             // does, and should begin to serve soon after the cluster is up.
             refetch_after: Duration::from_secs(2),

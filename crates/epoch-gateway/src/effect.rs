@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use hyper::http::response::Parts;
 
+use crate::json::{Object, text_at};
 use crate::settings::RuleSettings;
 
 /// The code of a tool's result that reports a failure.
@@ -138,9 +139,35 @@ impl EffectTable {
         let effect = self.listed(code).or_else(|| known_effect(code));
         let effect = effect.or(self.listed(FAILED)).unwrap_or(unknown);
         #[cfg(feature = "planted-bugs")]
-        let effect = crate::gate::planted::misjudge(code, effect);
+        let effect = misjudge(code, effect);
         effect
     }
+}
+
+/// Returns the effect that a planted bug gives a code.
+#[cfg(feature = "planted-bugs")]
+fn misjudge(code: &str, effect: Effect) -> Effect {
+    use epoch_lab::planted::Bug;
+    match effect {
+        Effect::Failed if Bug::ErrorAsDone.is_planted() => Effect::Done,
+        _ if code == "-32600" && Bug::InnerErrorAsNotRun.is_planted() => Effect::NotDone,
+        _ => effect,
+    }
+}
+
+/// Returns the code of a tool call's response, for the [`EffectTable`]. It is empty for a success.
+/// A server's own positive code becomes `error`, because it could pass for an HTTP status.
+pub(crate) fn failure_code(response: &[u8]) -> String {
+    if text_at(response, "result.isError").as_deref() == Some("true") {
+        return IS_ERROR.to_owned();
+    }
+    let envelope = Object::parse(response).unwrap_or_default();
+    if matches!(envelope.member("error"), Ok(None)) {
+        return String::new();
+    }
+    let code =
+        text_at(response, "error.code").filter(|code| code.parse().is_ok_and(i32::is_negative));
+    code.unwrap_or_else(|| "error".to_owned())
 }
 
 /// Returns the effect that a code has by its definition, if that says whether the server has acted.

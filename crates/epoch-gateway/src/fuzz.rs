@@ -3,13 +3,15 @@
 use bytes::Bytes;
 
 use crate::gate::Credentials;
+use crate::http::action;
+use crate::http::answer::Answer;
 use crate::http::request::{self, Content};
 use crate::http::route::Route;
-use crate::http::{action, answer};
 use crate::mcp::events::EventReader;
 use crate::mcp::message::Message;
 use crate::mcp::tools::Tools;
 use crate::settings::Settings;
+use crate::stored::{self, decode_http, encode_http};
 
 const SETTINGS: &str = r#"
     route = [{ path = "/a/x{id}.json/{*rest}", scope = "{id}/{query.q}/{body.to}/{rest}" }]
@@ -89,10 +91,9 @@ fn events(input: &[u8]) -> Option<()> {
 }
 
 fn stored_answer(input: &[u8]) -> Option<()> {
-    assert!(!crate::stored::ending(input).is_empty());
-    let encode =
-        |answer: answer::Answer| answer::encode(answer.status(), answer.headers(), answer.body());
-    let stored = encode(answer::decode(input)?);
-    assert_eq!(answer::decode(&stored).map(encode), Some(stored));
+    assert!(!stored::ending(input).is_empty());
+    let encode = |answer: Answer| encode_http(answer.status(), answer.headers(), answer.body());
+    let encoded = encode(decode_http(input)?);
+    assert_eq!(decode_http(&encoded).map(encode), Some(encoded));
     Some(())
 }

@@ -121,6 +121,12 @@ pub(crate) fn find(json: &[u8], path: &str) -> Result<Option<String>> {
     }
 }
 
+/// Like [`find`], but `None` also if the scalar is ambiguous. This is for a server's messages, which
+/// the gateway cannot refuse.
+pub(crate) fn text_at(json: &[u8], path: &str) -> Option<String> {
+    find(json, path).unwrap_or_default()
+}
+
 /// A hash that ignores white space and the order of keys. It refuses a duplicate key at any depth.
 /// Ledgers store it, so it must never change.
 pub(crate) fn digest(json: &[u8]) -> Result<PayloadDigest> {

@@ -9,7 +9,6 @@
 
 pub(crate) mod error;
 mod file;
-pub(crate) mod place;
 mod postgres;
 pub(crate) mod sqlite;
 
@@ -23,11 +22,10 @@ use futures::FutureExt as _;
 use uuid::Uuid;
 
 use self::error::{LedgerError, Result};
-use self::place::is_url;
 use self::postgres::Pool;
 use self::sqlite::Committer;
 use crate::cluster::Cluster;
-use crate::settings::{Settings, WrongSettings};
+use crate::settings::{Settings, WrongSettings, is_url, ledger_place};
 
 pub(crate) enum Ledger {
     Sqlite(Committer),
@@ -37,7 +35,7 @@ pub(crate) enum Ledger {
 impl Ledger {
     /// Creates a SQLite ledger, and returns its path.
     pub(crate) async fn create(settings: &Settings) -> anyhow::Result<String> {
-        let place = place::of(settings).context(WrongSettings)?;
+        let place = ledger_place::of(settings).context(WrongSettings)?;
         if is_url(&place) {
             let advice = "create a PostgreSQL ledger with `epochctl guard install --database URL \
                 --pin PIN --gateway ROLE`";
@@ -51,7 +49,7 @@ impl Ledger {
     /// Opens a ledger that exists. If `will_serve` is true, this checks that a PostgreSQL guard has
     /// the latest schema migration (SQL step).
     pub(crate) async fn open(settings: &Settings, will_serve: bool) -> anyhow::Result<Self> {
-        let place = place::of(settings).context(WrongSettings)?;
+        let place = ledger_place::of(settings).context(WrongSettings)?;
         if !is_url(&place) {
             let opened = Committer::open(place.as_ref()).await;
             let opened = opened.with_context(|| format!("cannot open the ledger {place:?}"));

@@ -26,11 +26,10 @@
 //! | The gate | `gate.rs`, `gate/action.rs`, `gate/caller.rs` | The path of every write, which knows no protocol; its input and result; its reply. |
 //! | | `gate/verify.rs`, `gate/admission.rs` | Certificates and proofs; the ledger's decision, and waiting for open calls. |
 //! | | `gate/permit.rs`, `gate/forward.rs`, `gate/resend.rs` | The right to send; renewals and outcomes; settling an idempotent upstream's doubts. |
-//! | | `stored.rs` | Reading stored answers. |
 //! | | `gate/barrier.rs`, `gate/readiness.rs`, `gate/bundles.rs` | Barriers, also before reads; the probe of the ledger; new trust bundles for the ledger. |
 //! | | `refusal.rs`, `gate/refusals.rs` | The error that a caller gets; its metric, log line and record. |
 //! | | `cluster.rs` | The interface to the cluster. |
-//! | The ledger | `ledger.rs`, `ledger/error.rs`, `ledger/place.rs` | One interface to both databases; how a ledger is named. |
+//! | The ledger | `ledger.rs`, `ledger/error.rs`, `stored.rs` | One interface to both databases; its errors; the bytes of stored answers. |
 //! | | `ledger/sqlite.rs`, `ledger/file.rs`, `ledger/postgres.rs` | Group commit; creating the file, and noticing its loss; connections to the primary. |
 //! | Rules | `rule.rs`, `template.rs`, `json.rs` | From a request to its scope, intent and check; JSON that has only one reading. |
 //! | | `effect.rs` | Which statuses and errors mean done, failed, not done or in doubt. |
@@ -43,14 +42,14 @@
 //! | | `http/body.rs`, `http/request.rs`, `http/host.rs` | The memory for bodies; refusing ambiguous requests; DNS rebinding. |
 //! | | `http/action.rs`, `http/write.rs`, `http/keying.rs` | A write's variables; its way through the gate; its idempotency key. |
 //! | | `http/upstream.rs`, `http/upstream/` | Rewriting headers; the upstream's settings and connections. |
-//! | | `http/answer.rs`, `http/relay.rs` | Refusals and stored answers; streamed answers. |
+//! | | `http/answer.rs`, `http/relay.rs` | Refusals and replays; streamed answers. |
 //! | MCP | `mcp.rs`, `mcp/message.rs`, `mcp/tools.rs`, `mcp/read_barrier.rs` | A message; its rule; which reads wait for a barrier. |
 //! | | `mcp/call.rs`, `mcp/result.rs`, `mcp/transport.rs` | A fenced call; what the model reads; the transports' interface. |
 //! | | `mcp/task.rs`, `mcp/cancellation.rs` | Polling a call's task; a client's request to cancel it. |
 //! | | `mcp/streamable.rs`, `mcp/events.rs`, `mcp/sessions.rs`, `mcp/mirror.rs` | The transport over HTTP, and the headers that mirror a message. |
 //! | | `mcp/stdio.rs`, `mcp/stdio/` | The transport over pipes. `mcp/stdio/block.rs` stands in for a library. `mcp/stdio/front.rs` and `mcp/stdio/run_folder.rs` let a call outlive its client. `mcp/stdio/relay.rs` is the worker's end of a wrapper elsewhere. |
 //! | The program | `main.rs`, `cli.rs`, `operate.rs` | Commands, the log and exit codes; creating a ledger, resolving doubts and reopening intents. |
-//! | | `settings.rs`, `settings/` | Flags and the file. A new setting that a reload cannot change is also listed in `http/site.rs`. |
+//! | | `settings.rs`, `settings/` | Flags and the file; how a ledger is named. A new setting that a reload cannot change is also listed in `http/site.rs`. |
 //! | | `clock.rs`, `platform.rs` | The clock that the simulation replaces; what differs on macOS. |
 //! | Tests | `simulation.rs`, `simulation/`, `gate/planted.rs`, `fuzz.rs` | Callers, gateways and APIs from a seed; planted bugs; the fuzz target. |
 

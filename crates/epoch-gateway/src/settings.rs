@@ -1,5 +1,6 @@
 //! The settings. Flags come first, then the file, then the environment.
 
+pub(crate) mod ledger_place;
 mod units;
 
 use std::num::NonZeroUsize;
@@ -12,7 +13,6 @@ use epoch_core::{Pins, trimmed};
 use serde::Deserialize;
 
 use self::units::{Size, Span, Words};
-use crate::ledger::place::{self, is_url};
 
 /// Marks an error in the settings, which a restart will not fix.
 #[derive(Debug, thiserror::Error)]
@@ -339,12 +339,6 @@ impl Settings {
         pin.parse().context("pin")
     }
 
-    pub(crate) fn trust_file(&self, pins: &Pins) -> Option<PathBuf> {
-        let ledger = place::of(self).ok().filter(|ledger| !is_url(ledger));
-        let beside = ledger.map(|ledger| format!("{ledger}.{}.trust", pins.cluster()).into());
-        self.trust_file.clone().or(beside)
-    }
-
     pub(crate) fn has_checks(&self) -> bool {
         let mut rules = self.route.iter().chain(&self.tool).chain([&self.rule]);
         rules.any(|rule| rule.check.is_some())
@@ -377,6 +371,11 @@ impl Settings {
         let endpoints = self.endpoints.clone().unwrap_or(local.into()).parsed()?;
         Ok(Client::connect(endpoints, options)?)
     }
+}
+
+/// Whether the setting `ledger` names a database server.
+pub(crate) fn is_url(ledger: &str) -> bool {
+    ledger.contains("://")
 }
 
 /// An environment variable. An empty one counts as unset.

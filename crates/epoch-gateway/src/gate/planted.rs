@@ -7,7 +7,6 @@ use futures::future::BoxFuture;
 
 use super::action::Action;
 use super::permit::{Failure, Permit, Sent};
-use crate::effect::Effect;
 use crate::ledger::Ledger;
 
 pub(crate) fn forward_early<A: Send + 'static, F: Future<Output = Sent<A>> + Send + 'static>(
@@ -53,13 +52,5 @@ pub(crate) async fn forget_doubts(ledger: &Ledger) -> anyhow::Result<()> {
 pub(crate) fn widen(matching: &mut Matching) {
     if Bug::ReplayForAnyone.is_planted() {
         matching.addressee = None;
-    }
-}
-
-pub(crate) fn misjudge(code: &str, effect: Effect) -> Effect {
-    match effect {
-        Effect::Failed if Bug::ErrorAsDone.is_planted() => Effect::Done,
-        _ if code == "-32600" && Bug::InnerErrorAsNotRun.is_planted() => Effect::NotDone,
-        _ => effect,
     }
 }

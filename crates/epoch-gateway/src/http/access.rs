@@ -9,17 +9,25 @@ use std::sync::Arc;
 
 use epoch_core::Scope;
 
-use super::site::Site;
+use super::route::Route;
 use crate::gate::{Credentials, Gate};
+use crate::mcp::tools::Tools;
 use crate::refusal::{Refusal, Result};
-use crate::settings::Access;
+use crate::settings::{Access, Settings};
 
 const UPGRADE_STEP: &str = r#"(upgrade step "Read with a certificate" in the changelog of 0.3.0)"#;
 
-/// Shows that a request has passed [`Site::admit`]. Sending one without a fence takes this value.
+/// Shows that a request has passed [`Policy::admit`]. Sending one without a fence takes this value.
 pub(crate) struct Admitted(());
 
-impl Site {
+/// The parts of a site that decide who may read.
+pub(crate) struct Policy<'a> {
+    pub(super) settings: &'a Settings,
+    pub(super) routes: &'a [Arc<Route>],
+    pub(super) tools: Option<&'a Tools>,
+}
+
+impl Policy<'_> {
     /// Decides on a request that is not fenced. A read with a certificate also passes a barrier.
     ///
     /// `credentials` returns the caller's, and `operation` names the request for the operator.
@@ -56,7 +64,7 @@ impl Site {
 
     /// Whether a caller needs no certificate for this access.
     fn is_open_to(&self, access: Access) -> bool {
-        let settings = &self.settings;
+        let settings = self.settings;
         let has_credential = settings.header_file.is_some() || settings.upstream_cert.is_some();
         !has_credential || settings.without_certificate >= Some(access)
     }
@@ -64,7 +72,7 @@ impl Site {
     /// Whether every write of this scope needs a proof. `None` if no route or tool takes the scope.
     fn demands_proof(&self, scope: &Scope) -> Option<bool> {
         let of_routes = self.routes.iter().filter_map(|route| route.rule.as_ref());
-        let rules = of_routes.chain(self.tools.iter().flat_map(|tools| tools.rules()));
+        let rules = of_routes.chain(self.tools.into_iter().flat_map(Tools::rules));
         let taking = rules.filter(|rule| rule.takes(scope));
         taking.map(|rule| rule.demands_proof()).min()
     }

@@ -1,10 +1,9 @@
-//! The responses that the gateway makes, stores and replays.
+//! The responses that the gateway makes and replays.
 
 use bytes::Bytes;
 use epoch_core::Reason;
-use epoch_guard::ledger::OUTCOME_BYTES_MAX;
 use http_body_util::{BodyExt as _, Full};
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Response, StatusCode};
 use serde_json::json;
 
@@ -13,20 +12,10 @@ use crate::effect::Effect;
 use crate::gate::{Passed, Replay};
 use crate::naming::Naming;
 use crate::refusal::Refusal;
+use crate::stored::{self, omitted, stand_in};
 
 /// A response with all of its body.
 pub(crate) type Answer = Response<Bytes>;
-
-/// The prefix of a stored answer. Status, headers and body follow as in HTTP, with `\n` for CRLF.
-const MAGIC: &str = "http1 ";
-/// Headers that are not stored for replays, because they belong to one response or one caller.
-const NOT_STORED: &[&str] = &[
-    "date",
-    "server",
-    "set-cookie",
-    "content-length",
-    "epoch-step",
-];
 
 pub(crate) fn whole(answer: Answer) -> Response<Body> {
     answer.map(|bytes| {
@@ -97,7 +86,7 @@ pub(super) fn mark_step(headers: &mut HeaderMap, naming: Naming, effect: Effect)
 }
 
 fn replayed(outcome: &[u8], kind: Replay, naming: Naming) -> Answer {
-    let mut answer = decode(outcome).unwrap_or_else(|| match kind {
+    let mut answer = stored::decode_http(outcome).unwrap_or_else(|| match kind {
         // Use status 422, because no client retries it automatically.
         Replay::Failure => stand_in(StatusCode::UNPROCESSABLE_ENTITY, &naming.failed_before()),
         Replay::Done => omitted(StatusCode::OK),
@@ -109,58 +98,6 @@ fn replayed(outcome: &[u8], kind: Replay, naming: Naming) -> Answer {
         set(headers, "epoch-detail", naming.failed_before());
     }
     answer
-}
-
-/// Builds the response that is replayed when the original answer was not stored.
-fn omitted(status: StatusCode) -> Answer {
-    stand_in(
-        status,
-        "this call was made before; its answer is not stored",
-    )
-}
-
-fn stand_in(status: StatusCode, detail: &str) -> Answer {
-    let mut answer = typed("application/json", json!({"detail": detail}).to_string());
-    *answer.status_mut() = status;
-    set(answer.headers_mut(), "epoch-outcome", "omitted");
-    answer
-}
-
-/// Encodes an answer for the ledger. If the answer is large, only its status is stored.
-pub(crate) fn encode(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Vec<u8> {
-    let mut stored = format!("{MAGIC}{}\n", status.as_str()).into_bytes();
-    for (name, value) in headers
-        .iter()
-        .filter(|(name, _)| !NOT_STORED.contains(&name.as_str()))
-    {
-        stored.extend([name.as_ref(), &b":"[..], value.as_bytes(), b"\n"].concat());
-    }
-    if stored.len() + 1 + body.len() > OUTCOME_BYTES_MAX {
-        let omitted = omitted(status);
-        return encode(status, omitted.headers(), omitted.body());
-    }
-    [&stored, &b"\n"[..], body].concat()
-}
-
-pub(crate) fn decode(stored: &[u8]) -> Option<Answer> {
-    let stored = stored.strip_prefix(MAGIC.as_bytes())?;
-    let (head, body) = stored.split_at(stored.windows(2).position(|pair| pair == b"\n\n")?);
-    let mut lines = head.split(|byte| *byte == b'\n');
-    let mut answer = Response::builder().status(lines.next()?);
-    for line in lines {
-        let (name, value) = header_line(line)?;
-        answer = answer.header(name, value);
-    }
-    answer.body(Bytes::copy_from_slice(&body[2..])).ok()
-}
-
-/// Reads `Name: value`.
-pub(super) fn header_line(line: &[u8]) -> Option<(HeaderName, HeaderValue)> {
-    let mut parts = line.splitn(2, |byte| *byte == b':').map(<[u8]>::trim_ascii);
-    Some((
-        parts.next()?.try_into().ok()?,
-        parts.next()?.try_into().ok()?,
-    ))
 }
 
 #[cfg(test)]

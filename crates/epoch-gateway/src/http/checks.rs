@@ -19,7 +19,7 @@ use futures::StreamExt as _;
 use hyper::{HeaderMap, Request};
 use tokio::time::{sleep, timeout};
 
-use super::answer::{self, Answer};
+use super::answer::Answer;
 use super::keying::key_of;
 use super::site::Site;
 use crate::check::{Check, Evidence};
@@ -27,7 +27,7 @@ use crate::clock::uptime;
 use crate::gate::{Failure, SETTLED_BY_RESENDING, SETTLED_BY_RESENDING_4};
 use crate::ledger::Ledger;
 use crate::ledger::error::LedgerError;
-use crate::library_ids;
+use crate::{library_ids, stored};
 
 /// The bounds of the pause before a doubt is checked again. Within them, the pause is a quarter of
 /// the doubt's age.
@@ -106,7 +106,7 @@ async fn check(ledger: &Ledger, site: &ArcSwap<Site>, call: &CallRecord) -> Resu
             .absent_after_ms
             .is_some_and(|ms| call.doubted_ms >= ms);
     let outcome = match check.evidence(&answer) {
-        Evidence::Present => Outcome::Done(answer::encode(
+        Evidence::Present => Outcome::Done(stored::encode_http(
             answer.status(),
             answer.headers(),
             answer.body(),

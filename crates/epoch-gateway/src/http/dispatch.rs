@@ -147,7 +147,9 @@ impl Server {
             false => Ok(Credentials::default()),
         };
         let operation = || request::summary(head);
-        site.admit(&self.gate, access, operation, credentials).await
+        site.policy()
+            .admit(&self.gate, access, operation, credentials)
+            .await
     }
 
     async fn update_gauges(&self) {

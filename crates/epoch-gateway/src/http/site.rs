@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use hyper::http::request::Parts;
 use tokio_rustls::TlsAcceptor;
 
+use super::access::Policy;
 use super::logins::Logins;
 use super::request::{header, query};
 use super::route::Route;
@@ -128,6 +129,14 @@ impl Site {
             settings: &self.settings,
             url: &self.upstream.name,
             own: &self.upstream.headers,
+        }
+    }
+
+    pub(crate) fn policy(&self) -> Policy<'_> {
+        Policy {
+            settings: &self.settings,
+            routes: &self.routes,
+            tools: self.tools.as_ref(),
         }
     }
 

@@ -29,6 +29,7 @@ use crate::effect::{Effect, EffectTable, may_be_kept};
 use crate::gate::{Action, Ending, Gate, Permit, Sent};
 use crate::naming::Naming;
 use crate::rule::Rule;
+use crate::stored;
 
 /// The lower bound for the size limit on an idempotent upstream's answer. It applies however small
 /// `body_max` is.
@@ -105,10 +106,10 @@ fn mark_failure(head: &mut response::Parts, effect: Effect) {
 }
 
 fn ending(effect: Effect, head: &response::Parts, body: &[u8]) -> Ending {
-    let stored = || answer::encode(head.status, &head.headers, body);
+    let encoded = || stored::encode_http(head.status, &head.headers, body);
     match effect {
-        Effect::Done => Ending::Done(stored()),
-        Effect::Failed => Ending::Failed(stored()),
+        Effect::Done => Ending::Done(encoded()),
+        Effect::Failed => Ending::Failed(encoded()),
         Effect::NotDone if may_be_kept(head) => Ending::Rejected,
         Effect::NotDone => Ending::NotDone,
         Effect::InDoubt => Ending::InDoubt(format!("the upstream answered {}", head.status)),

@@ -15,8 +15,8 @@ use epoch_guard::sqlite::{GuardError, SqliteLedger};
 use tokio::time::sleep;
 
 use super::error::{LedgerError, Result};
-use super::place;
 use crate::clock::uptime;
+use crate::settings::ledger_place;
 
 /// How long to wait for another process that is creating a new ledger file.
 const CREATED_WITHIN: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ const FREE_BYTES_MIN: u64 = 1 << 20;
 /// Why the SQLite ledger cannot be opened or created.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OpenError {
-    #[error("the file is missing or holds no ledger; {}", place::advice())]
+    #[error("the file is missing or holds no ledger; {}", ledger_place::advice())]
     Missing,
     #[error("it exists already, and was not changed")]
     Exists,

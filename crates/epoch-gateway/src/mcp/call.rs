@@ -7,13 +7,15 @@
 
 use std::sync::Arc;
 
-use super::message::{Message, text_at, with_id};
+use super::message::{Message, with_id};
 use super::transport::{Request, Response, Transport};
 use super::{result, task};
-use crate::effect::{Effect, EffectTable, IS_ERROR};
+use crate::effect::{Effect, EffectTable, IS_ERROR, failure_code};
 use crate::gate::{Action, Ending, Failure, Gate, Passed, Permit, Sent};
+use crate::json::text_at;
 use crate::naming::Naming;
 use crate::refusal::{Result, excerpt};
+use crate::stored;
 
 /// Returns the caller's response.
 pub(crate) async fn pass<T: Transport>(
@@ -89,13 +91,13 @@ async fn send<T: Transport>(
         let lost = || Failure::Lost(format!("its task {} was cancelled or lost", excerpt(task)));
         response = ended.ok_or_else(lost)?;
     }
-    let code = result::failure_code(&response);
+    let code = failure_code(&response);
     let ending = match effects.of(&code) {
         // If the server created a task, the tool has run. So a JSON-RPC error from fetching the
         // task's result does not count as "not done".
         Effect::NotDone if task.is_none() || code == IS_ERROR => Ending::NotDone,
-        Effect::Done => Ending::Done(result::encode(&response)),
-        Effect::Failed => Ending::Failed(result::encode(&response)),
+        Effect::Done => Ending::Done(stored::encode_mcp(&response)),
+        Effect::Failed => Ending::Failed(stored::encode_mcp(&response)),
         Effect::InDoubt | Effect::NotDone => {
             let text = excerpt(&text_at(&response, "error.message").unwrap_or_default());
             return Err(Failure::Lost(format!("the server answered {code} {text}")));

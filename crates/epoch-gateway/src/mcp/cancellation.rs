@@ -16,9 +16,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::message::{Message, text_at};
+use super::message::Message;
 use super::tools::Tools;
-use crate::json::Object;
+use crate::json::{Object, text_at};
 
 pub(super) const TASKS_CANCEL: &str = "tasks/cancel";
 pub(super) const TASKS_GET: &str = "tasks/get";

@@ -162,11 +162,6 @@ pub(super) fn response_id(message: &[u8]) -> Option<Value> {
     envelope.method.is_none().then_some(envelope.id)
 }
 
-/// The scalar at a path in a server's message. `None` if it is missing or ambiguous.
-pub(super) fn text_at(message: &[u8], path: &str) -> Option<String> {
-    json::find(message, path).unwrap_or_default()
-}
-
 /// Replaces invalid UTF-8, as clients do. Some servers truncate a text within a character.
 pub(super) fn as_utf8(message: &[u8]) -> Bytes {
     String::from_utf8_lossy(message).into_owned().into()

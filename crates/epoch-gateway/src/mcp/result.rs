@@ -1,22 +1,19 @@
-//! Builds, stores and replays the gateway's MCP responses. Their JSON-RPC id is filled in later.
+//! Builds and replays the gateway's MCP responses. Their JSON-RPC id is filled in later.
 
 use epoch_core::Reason;
-use epoch_guard::ledger::OUTCOME_BYTES_MAX;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use super::PREFIX;
-use super::message::text_at;
-use crate::effect::{Effect, IS_ERROR};
+use crate::effect::Effect;
 use crate::gate::Replay;
 use crate::json::Object;
 use crate::naming::Naming;
 use crate::refusal::Refusal;
+use crate::stored;
 
 /// JSON-RPC's code for a message that is not a valid request.
 pub(super) const INVALID_REQUEST: i32 = -32600;
-/// The prefix of a stored response, whose JSON follows.
-const MAGIC: &[u8] = b"mcp1 ";
 /// The text that marks a replay. A model does not see `_meta`, and would mistake a replay for the
 /// current state. The libraries recognise a replayed JSON-RPC error by this text at its end.
 const REPLAY_NOTICE: &str =
@@ -54,22 +51,6 @@ fn annotated(response: &[u8], keys: &[(&str, Value)]) -> Vec<u8> {
     annotate().unwrap_or_else(|| response.to_vec())
 }
 
-/// Returns the response's code for the [`EffectTable`](crate::effect::EffectTable). It is empty for
-/// a success. A server's own positive code becomes `error`, because it could pass for an HTTP
-/// status.
-pub(crate) fn failure_code(response: &[u8]) -> String {
-    if text_at(response, "result.isError").as_deref() == Some("true") {
-        return IS_ERROR.to_owned();
-    }
-    let envelope = Object::parse(response).unwrap_or_default();
-    if matches!(envelope.member("error"), Ok(None)) {
-        return String::new();
-    }
-    let code =
-        text_at(response, "error.code").filter(|code| code.parse().is_ok_and(i32::is_negative));
-    code.unwrap_or_else(|| "error".to_owned())
-}
-
 /// The key that tells the caller if the call has taken the name of its step.
 fn step_key(naming: Naming, is_done: bool) -> (&'static str, Value) {
     ("step", naming.step_mark(is_done).into())
@@ -102,21 +83,8 @@ pub(super) fn answered(
     annotated(response, &keys)
 }
 
-pub(super) fn encode(response: &[u8]) -> Vec<u8> {
-    let fits = MAGIC.len() + response.len() <= OUTCOME_BYTES_MAX;
-    if fits {
-        [MAGIC, response].concat()
-    } else {
-        Vec::new()
-    }
-}
-
-pub(crate) fn decode(outcome: &[u8]) -> Option<&[u8]> {
-    outcome.strip_prefix(MAGIC)
-}
-
 pub(super) fn replayed(outcome: &[u8], revision: u64, kind: Replay, naming: Naming) -> Vec<u8> {
-    let stored = decode(outcome);
+    let stored = stored::decode_mcp(outcome);
     let mut keys = vec![("replayed", true.into()), ("revision", revision.into())];
     let mut notice = REPLAY_NOTICE.to_owned();
     let mut without_result =

@@ -22,7 +22,7 @@ use super::result::INVALID_REQUEST;
 use super::tools::Tools;
 use super::transport::{Request, Response, Transport};
 use super::{call, read_barrier, result};
-use crate::effect::{Effect, EffectTable};
+use crate::effect::{Effect, EffectTable, failure_code};
 use crate::gate::{Failure, Gate};
 use crate::http::access::Admitted;
 use crate::http::answer::{self, Answer, set, typed, whole};
@@ -95,7 +95,8 @@ async fn pass_unfenced(
     let access = read_barrier::access(&message);
     let operation = || excerpt(&message.operation());
     let credentials = || Ok(message.credentials(site.credentials(head)?));
-    let admitted = match site.admit(gate, access, operation, credentials).await {
+    let policy = site.policy();
+    let admitted = match policy.admit(gate, access, operation, credentials).await {
         Ok(admitted) => admitted,
         Err(refusal) if message.method.is_some() && !message.id.is_null() => {
             return whole(typed(JSON, read_barrier::refused(&message, &refusal)));
@@ -207,7 +208,7 @@ impl Transport for Streamable {
         }
         let (head, body) = response.into_parts();
         let body = body.whole(self.site.settings.body_bytes_max()).await?;
-        let code = result::failure_code(&body);
+        let code = failure_code(&body);
         let is_response = response_id(&body).as_ref() == Some(id);
         let may_be_tools =
             is_response && matches!(self.effects.of(&code), Effect::Done | Effect::Failed);

@@ -13,9 +13,9 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::cancellation::{TASKS_CANCEL, TASKS_GET};
-use super::message::{Message, text_at};
+use super::message::Message;
 use super::transport::{Request, Response, Transport};
-use crate::json::Object;
+use crate::json::{Object, text_at};
 
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The time-out of one poll, which may be lost on a connection that has died silently.

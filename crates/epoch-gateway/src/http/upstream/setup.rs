@@ -2,12 +2,11 @@
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::Tls;
-use hyper::header::HOST;
+use hyper::header::{HOST, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Uri};
 
 use super::pool::Pool;
 use super::{Upstream, strip};
-use crate::http::answer::header_line;
 use crate::settings::{Settings, pair, read_text};
 
 impl Upstream {
@@ -81,7 +80,7 @@ fn parse_headers(text: &str) -> Result<HeaderMap> {
         if !line.is_empty() && !line.starts_with('#') {
             let wrong =
                 || format!("line {number} is not a header, such as `Authorization: Bearer TOKEN`");
-            let (name, mut value) = header_line(line.as_bytes()).with_context(wrong)?;
+            let (name, mut value) = parse_header(line).with_context(wrong)?;
             value.set_sensitive(true);
             headers.insert(name, value);
         }
@@ -89,4 +88,12 @@ fn parse_headers(text: &str) -> Result<HeaderMap> {
     strip(&mut headers);
     ensure!(!headers.is_empty(), "it has no header");
     Ok(headers)
+}
+
+/// Reads `Name: value`.
+fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
+    let (name, value) = line.split_once(':')?;
+    // Convert from bytes, because a value may have text that is not ASCII.
+    let value = HeaderValue::from_bytes(value.trim_ascii().as_bytes());
+    name.trim_ascii().parse().ok().zip(value.ok())
 }

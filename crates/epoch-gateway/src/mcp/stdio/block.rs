@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio_util::sync::CancellationToken;
 
 use crate::gate::Action;
-use crate::mcp::message::text_at;
+use crate::json::text_at;
 use crate::naming::{self, Naming};
 use crate::refusal::Result;
 

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, getpid, getppid, kill_process, setsid};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{exit_code, process_id};
+use super::child::{exit_code, process_id};
 
 /// The environment variable that gives the wrapper its front's process id. The wrapper's parent id
 /// is not enough, because the front may have died.

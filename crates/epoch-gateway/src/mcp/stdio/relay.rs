@@ -18,7 +18,8 @@ use tokio::process::{ChildStdin, ChildStdout};
 
 use super::child::{command, exit_code};
 use super::run_folder::{self, LEASE_VARIABLE, RunFolder};
-use crate::mcp::message::{response_id, text_at};
+use crate::json::text_at;
+use crate::mcp::message::response_id;
 use crate::naming::Block;
 use crate::settings::read_text;
 

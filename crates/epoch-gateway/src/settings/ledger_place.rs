@@ -3,10 +3,12 @@
 //! **Invariant:** there is no default. A default path is another ledger on each host, and each of
 //! those would forward the same call, and admit a holder that another has seen replaced.
 
-use anyhow::{Context as _, Result, bail, ensure};
-use epoch_core::trimmed;
+use std::path::PathBuf;
 
-use crate::settings::{Settings, variable};
+use anyhow::{Context as _, Result, bail, ensure};
+use epoch_core::{Pins, trimmed};
+
+use super::{Settings, is_url, variable};
 
 const CREATE_STEP: &str =
     r#"(upgrade step "Name and create the ledger" in the changelog of 0.3.0)"#;
@@ -14,11 +16,6 @@ const ROLE_STEP: &str =
     r#"(upgrade step "Keep the ledger away from workers" in the changelog of 0.3.0)"#;
 /// The ledger of a gateway of version 0.2.0 that was given none, relative to the home folder.
 const FORMER_DEFAULT: &str = ".local/state/epoch-gateway/ledger.db";
-
-/// Whether the setting `ledger` names a database server.
-pub(crate) fn is_url(ledger: &str) -> bool {
-    ledger.contains("://")
-}
 
 /// The ledger's URL or absolute path. This expands `~`, because MCP clients start wrappers without
 /// a shell.
@@ -45,8 +42,15 @@ pub(crate) fn of(settings: &Settings) -> Result<String> {
     Ok(path.display().to_string())
 }
 
+/// Where the trust bundle is kept. The default is beside a SQLite ledger.
+pub(crate) fn trust_file(settings: &Settings, pins: &Pins) -> Option<PathBuf> {
+    let ledger = of(settings).ok().filter(|ledger| !is_url(ledger));
+    let beside = ledger.map(|ledger| format!("{ledger}.{}.trust", pins.cluster()).into());
+    settings.trust_file.clone().or(beside)
+}
+
 /// What to do if no ledger was found.
-pub(super) fn advice() -> String {
+pub(crate) fn advice() -> String {
     let former = std::env::home_dir().map(|home| home.join(FORMER_DEFAULT));
     let former = former.filter(|path| path.metadata().is_ok_and(|file| file.len() > 0));
     let first = former.map_or_else(String::new, |path| {
