@@ -54,8 +54,6 @@ use crate::ledger::Ledger;
 use crate::refusal::{Refusal, Result};
 use crate::settings::Settings;
 
-/// The log target for all of the gate's submodules, so that the log names the gate as a whole.
-const LOG_TARGET: &str = module_path!();
 /// How long a drain waits for an unavailable ledger.
 const LAST_OUTCOMES_WITHIN: Duration = Duration::from_secs(10);
 

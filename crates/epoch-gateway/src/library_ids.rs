@@ -1,5 +1,6 @@
 //! Recognises the intent ids that epochd's client libraries generate. An id's format tells the
-//! gateway who chose it, even if the library is older than the gateway.
+//! gateway who chose it. Packages of version 0.2.0 also generate ids for unnamed writes: their workers
+//! still run during an upgrade, and ledgers keep their calls.
 
 fn is_hex(text: &str, digits: usize) -> bool {
     text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())

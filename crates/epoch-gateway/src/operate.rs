@@ -119,9 +119,6 @@ pub(crate) struct LedgerArgs {
     /// How to print results.
     #[arg(short, long, value_parser = ["table", "json"], default_value = "table")]
     output: String,
-    /// Short for --output json.
-    #[arg(long)]
-    json: bool,
 }
 
 impl Operation {
@@ -162,7 +159,7 @@ impl Operation {
             }
         };
         let text = match &rows {
-            Value::Array(rows) if args.output == "table" && !args.json => table(rows, columns),
+            Value::Array(rows) if args.output == "table" => table(rows, columns),
             json => json.to_string(),
         };
         print(&text)

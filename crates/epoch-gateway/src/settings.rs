@@ -126,7 +126,7 @@ settings! {
         log: String,
     }
     /// The tools that only read, and so are not fenced.
-    #[arg(long = "read-only", alias = "read-only-tools", value_name = "TOOL,…")]
+    #[arg(long = "read-only", value_name = "TOOL,…")]
     #[serde(deserialize_with = "units::one")]
     pub(crate) read_only_tools: Vec<Words>,
     #[command(flatten, next_help_heading = "The route, or the rule for all tools")]
@@ -147,8 +147,6 @@ settings! {
         /// A pattern such as /reports/{id}. Default: every path.
         path: String,
         /// The HTTP methods, such as POST,PUT. Default: all but GET, HEAD and OPTIONS.
-        #[arg(visible_alias = "method")]
-        #[serde(alias = "method")]
         methods: Words,
         /// A template for the intent id. Default: the caller's idempotency key.
         intent: String,

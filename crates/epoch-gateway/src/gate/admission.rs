@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::verify::{authorize, verify};
-use super::{Action, Gate, LOG_TARGET, Passed, Permit, Replay};
+use super::{Action, Gate, Passed, Permit, Replay};
 use crate::clock::uptime;
 use crate::ledger::error::LedgerError;
 use crate::naming::{self, Naming};
@@ -199,7 +199,7 @@ fn count_replay(permit: &Permit, is_failure: bool) -> Replay {
         Some((scope, intent)) if is_failure => {
             let scope = scope.as_str();
             let intent = intent.as_str();
-            tracing::info!(target: LOG_TARGET, scope, intent, "a failed call's error is replayed");
+            tracing::info!(scope, intent, "a failed call's error is replayed");
             Replay::Failure
         }
         _ => Replay::Done,

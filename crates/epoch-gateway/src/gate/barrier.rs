@@ -1,4 +1,4 @@
-//! Barriers: actions that raise the fence and wait for older calls, but send nothing.
+//! Barriers: actions that raise the fence and wait for earlier calls, but send nothing.
 //!
 //! **Invariant:** once a barrier has succeeded, no call of a lower epoch can begin in its scope, and
 //! none is open, except a doubt that [awaits this caller's retry](Gate::awaits_retry). So no

@@ -8,7 +8,7 @@ use epoch_client::Client;
 use epoch_core::error_chain;
 use tokio::time::sleep;
 
-use super::{Gate, LOG_TARGET};
+use super::Gate;
 use crate::ledger::Ledger;
 
 /// How often the client's cached chain is read. The client limits the calls to the cluster.
@@ -22,7 +22,6 @@ pub(super) async fn deliver(gate: Weak<Gate>, client: Client) {
         };
         if let Err(error) = pool.deliver(&*client.trust_chain().await).await {
             tracing::warn!(
-                target: LOG_TARGET,
                 "the ledger's guard has not taken the cluster's trust bundles, and may still trust \
                  a retired key: {}",
                 error_chain(&error)

@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::caller::Caller;
-use super::{Action, Ending, Failure, Gate, LOG_TARGET, Passed, Sent};
+use super::{Action, Ending, Failure, Gate, Passed, Sent};
 use crate::clock::uptime;
 use crate::ledger::error::LedgerError;
 use crate::refusal::{Refusal, Result};
@@ -81,7 +81,7 @@ impl Gate {
             sleep(RENEW_EVERY).await;
             if let Err(error) = self.ledger.renew(call).await {
                 let error = error_chain(&error);
-                tracing::warn!(target: LOG_TARGET, %call, "the call cannot be renewed: {error}");
+                tracing::warn!(%call, "the call cannot be renewed: {error}");
             }
         }
     }
@@ -91,7 +91,7 @@ impl Gate {
         let (answer, ending) = match sent {
             Ok((answer, ending)) => (Ok(answer), ending),
             Err(Failure::NotSent(cause)) => {
-                tracing::warn!(target: LOG_TARGET, %call, cause, "a call was not forwarded");
+                tracing::warn!(%call, cause, "a call was not forwarded");
                 (Err(Refusal::not_forwarded(cause)), Ending::NotDone)
             }
             Err(Failure::Lost(cause)) => {
@@ -105,7 +105,7 @@ impl Gate {
             Ending::Failed(_) => "failed",
             Ending::Rejected | Ending::NotDone => "not_done",
             Ending::InDoubt(cause) => {
-                tracing::warn!(target: LOG_TARGET, %call, cause, "a call is in doubt");
+                tracing::warn!(%call, cause, "a call is in doubt");
                 "in_doubt"
             }
         };
@@ -115,7 +115,7 @@ impl Gate {
         let revision = finished.unwrap_or_else(|error| {
             let error = error_chain(&error);
             tracing::error!(
-                target: LOG_TARGET, %call, result,
+                %call, result,
                 "the outcome is not stored yet: {error}"
             );
             self.finish_later(call, ending);
@@ -148,7 +148,7 @@ impl Gate {
         };
         if finished.is_some_and(|finished| finished.corrected) {
             tracing::error!(
-                target: LOG_TARGET, %call,
+                %call,
                 "a call took effect after it was resolved as not done"
             );
         }
@@ -186,7 +186,7 @@ impl Gate {
                     Err(error) => {
                         let error = error_chain(&error);
                         tracing::debug!(
-                            target: LOG_TARGET, %call,
+                            %call,
                             "the call is not withdrawn yet: {error}"
                         );
                     }

@@ -24,8 +24,8 @@ pub(crate) struct Permit {
     /// The intent's round: how many times it has failed or been reopened. Each round has a
     /// different idempotency key.
     pub(crate) round: u64,
-    /// Whether the call was begun by an older gateway, of ledger format 4. If so, the call must
-    /// keep the idempotency key that the older gateway chose.
+    /// Whether the ledger has stored the call in format 4. If so, the call must keep the
+    /// idempotency key that gateways chose then.
     pub(crate) is_of_format_4: bool,
     /// Whether an earlier try of this call may have taken effect.
     pub(crate) is_repetition: bool,

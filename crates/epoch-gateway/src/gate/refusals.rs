@@ -7,7 +7,7 @@ use epoch_guard::ledger::{Entry, RefusalRecord};
 use epoch_os::clock::unix_ms;
 use metrics::counter;
 
-use super::{Gate, LOG_TARGET};
+use super::Gate;
 use crate::refusal::Refusal;
 
 impl Gate {
@@ -23,7 +23,7 @@ impl Gate {
         let detail = &refusal.detail;
         let scope = entry.map_or("", |entry| entry.scope.as_str());
         counter!("epoch_gateway_refusals_total", "reason" => reason).increment(1);
-        tracing::info!(target: LOG_TARGET, reason, operation, scope, detail, "refused");
+        tracing::info!(reason, operation, scope, detail, "refused");
         // Do not record this refusal: it reports an outage, often of the ledger itself, and is not
         // a decision about the caller.
         if refusal.reason == Reason::NotForwarded {
@@ -46,7 +46,7 @@ impl Gate {
         };
         if let Err(error) = self.ledger.record_refusal(record).await {
             let error = error_chain(&error);
-            tracing::warn!(target: LOG_TARGET, "the refusal is not recorded: {error}");
+            tracing::warn!("the refusal is not recorded: {error}");
         }
     }
 }

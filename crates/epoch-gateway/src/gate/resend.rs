@@ -31,8 +31,8 @@ use crate::refusal::Result;
 /// carries the same idempotency key. The ledger allows a call to be sent again only if it has this
 /// marker.
 pub(crate) const SETTLED_BY_RESENDING: &str = r#"{"resend":2}"#;
-/// The same marker as written by older gateways, of ledger format 4, which chose idempotency keys
-/// differently.
+/// The same marker in a call that was stored in format 4, whose idempotency key was chosen
+/// differently. A call in doubt never expires, so a ledger can still hold one.
 pub(crate) const SETTLED_BY_RESENDING_4: &str = r#"{"resend":1}"#;
 
 /// The pauses between tries double between these bounds.

@@ -43,7 +43,7 @@ pub(crate) enum LedgerError {
     #[error("cannot connect to PostgreSQL")]
     Connect(#[from] ConnectError),
     #[error(
-        "the schema {schema} has no ledger that this role may use, or an older one; \
+        "the schema {schema} has no ledger that this role may use, or it needs an upgrade; \
          run `epochctl guard install --database URL --pin PIN --gateway ROLE`"
     )]
     NotInstalled { schema: postgres::Schema },

@@ -36,8 +36,8 @@ fn annotated(response: &[u8], keys: &[(&str, Value)]) -> Vec<u8> {
         for (name, value) in keys.iter().filter(|(_, value)| !value.is_null()) {
             meta = meta.with(&format!("{PREFIX}{name}"), value);
         }
-        // A client of the newer revision requires `resultType`, even in the replay of a call that
-        // was made under the older revision.
+        // A client of revision 2026-07-28 requires `resultType`, even in the replay of a call that
+        // was made under revision 2025-11-25.
         let kind = result.text("resultType").ok()?.unwrap_or("complete".into());
         Some(
             envelope

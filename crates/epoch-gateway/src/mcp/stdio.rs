@@ -46,8 +46,6 @@ const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 /// How long to wait for the end of the server's log. A daemon that the server has started may keep
 /// the log open forever.
 const LAST_LOG_WITHIN: Duration = Duration::from_millis(250);
-/// The log target for all submodules, so that the log names this module as a whole.
-const LOG_TARGET: &str = module_path!();
 
 /// Runs the server until a signal arrives, or until the server, the client or the front process
 /// ends. Returns the server's exit code.

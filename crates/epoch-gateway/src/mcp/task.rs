@@ -88,7 +88,7 @@ pub(super) async fn follow<T: Transport>(
             _ => continue,
         }
         is_completed = status == "completed";
-        // In the newer revision of MCP, the task itself contains the result.
+        // In revision 2026-07-28, the task itself contains the result.
         let response = Object::parse(&response)?;
         let mut ended = response.object("result").ok()?;
         ended.retain(|name| name == "result" || name == "error");

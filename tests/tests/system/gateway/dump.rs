@@ -17,7 +17,7 @@ async fn the_released_ledger_replays_its_answers_and_keeps_its_doubt() -> Result
     let mut site = Site::postgres().await?;
     let postgres = site.postgres.as_ref().context("no PostgreSQL")?;
     postgres.sql("postgres", "CREATE DATABASE old").await?;
-    // The stored incarnation must be older than this cluster's, whatever the clock says.
+    // The stored incarnation must precede this cluster's, whatever the clock says.
     let dump = dump(21)?.replace("01a2f65c-aa06", "00000000-0001");
     postgres.sql("old", &dump).await?;
     let (url, pin) = (postgres.url("test", "old"), site.cluster.pin()?);

@@ -84,12 +84,12 @@ async fn fencing_needs_the_ledger_but_not_the_cluster(mut site: Site) -> Result<
         gateway.write(&new, "3").answer().await?.is(200);
         Ok(gateway.write(&old, "4").answer().await?.refuses(SUPERSEDED))
     };
-    let (_, older, _started_meanwhile) = tokio::try_join!(
+    let (_, from_before, _started_meanwhile) = tokio::try_join!(
         fences,
         gateway.write(&unconfirmed, "1").answer(),
         site.gateway(&settings)
     )?;
-    older.refuses(NOT_FORWARDED);
+    from_before.refuses(NOT_FORWARDED);
     site.cluster.start_all().await?;
     gateway
         .write(&unconfirmed, "1")

@@ -162,7 +162,7 @@ async fn sigterm_waits_until_each_call_has_ended_or_timed_out() -> Result<()> {
 #[rustfmt::skip]
 const WRONG_SETTINGS: &[(&str, &str, &str)] = &[
     ("scoep = 'a'", "", "scoep"),
-    ("scope = 'a'", "--method POTS", "POTS"),
+    ("scope = 'a'", "--methods POTS", "POTS"),
     ("scope = 'a'", "--pin nonsense", "nonsense"),
     ("scope = 'a'", "--listen 0.0.0.0:0", "plaintext"),
 ];

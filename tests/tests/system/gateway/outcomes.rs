@@ -215,7 +215,7 @@ async fn a_proxy_repeats_a_write_without_a_key(site: &Site, gateway: &Gateway) -
 
 async fn a_gateway_is_killed(site: &Site, other: &Gateway) -> Result<()> {
     // Open a call on another gateway first. That gateway stays alive, so its call must stay in
-    // flight, although it is older than the killed gateway's call.
+    // flight, although it began before the killed gateway's call.
     let _slow = site.open_call(other, &site.grant("slow").await?).await?;
     let checked =
         "route = [{ scope = 'killed', check = { path = '/gone/{intent}', absent_after = '1ms' } }]";

@@ -40,7 +40,7 @@ mod slow {
     #[ignore = "takes long: run scripts/test long"]
     async fn a_gateway_forwards_once_its_token_may_read() -> Result<()> {
         let mut site = Site::sqlite().await?;
-        // A gateway asks the cluster about a grant that is older than its ledger.
+        // A gateway asks the cluster about a grant from before its ledger was opened.
         let grant = site.grant("a").await?;
         for line in [
             "token add ops --label only --out ops.token",

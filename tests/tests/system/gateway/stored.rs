@@ -26,8 +26,7 @@ async fn a_stored_ledger_replays_its_answers_and_resolves_its_doubt() -> Result<
     let mut site = Site::sqlite().await?;
     let dump = include_str!("../../../samples/ledger-1.sql")
         .replace("http://127.0.0.1:7830", &site.upstream.url)
-        // The stored ledger's incarnation must be older than this cluster's, whatever the clock
-        // says.
+        // The stored ledger's incarnation must precede this cluster's, whatever the clock says.
         .replace("01a2c085-45d8", "00000000-0001");
     let unexpired = "UPDATE epoch_intent SET recorded_at_ms = unixepoch() * 1000";
     store_ledger(&site, &(dump + unexpired))?;
@@ -117,7 +116,7 @@ async fn a_job_that_is_retried_across_the_upgrade_from_format_4_has_one_effect()
     );
     assert_eq!(site.upstream.count("charge"), 1);
 
-    // An older gateway that shares the file can no longer record a guess.
+    // A gateway of version 0.2.0 that shares the file can no longer record a guess.
     let guess = "INSERT INTO epoch_guess VALUES ('scope', 'stem', 1, 1, 1, NULL, 0)";
     let refusal = rusqlite::Connection::open(&site.ledger)?
         .execute_batch(guess)

@@ -14,7 +14,6 @@ use tokio::io::BufReader;
 use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
-use super::LOG_TARGET;
 use super::block::{Calls, Progress};
 use super::front::Front;
 use super::piped::Piped;
@@ -178,9 +177,8 @@ impl Wrapper<'_> {
             .announce(limit.saturating_add(COMMITS_WITHIN));
         if let Err(error) = &announced {
             tracing::warn!(
-                target: LOG_TARGET,
                 "cannot announce a call to `epochctl run`, so a loss of the scope would leave it in \
-                 doubt: {error}; upgrade epochctl, and check that its TMPDIR is writable"
+                 doubt: {error}; check that its TMPDIR is writable"
             );
         }
         announced.ok()
