@@ -12,6 +12,14 @@ use serde_json::value::RawValue;
 
 use crate::refusal::{Refusal, Result, excerpt};
 
+/// Returns a caller's JSON without UTF-8's byte-order mark, which RFC 8259 lets a parser ignore.
+///
+/// Nothing is decoded, unlike in a file. The upstream gets the caller's bytes, so a body in another
+/// encoding must stay unreadable here, and keep the digest that ledgers have stored for it.
+pub(crate) fn unmarked(json: &[u8]) -> &[u8] {
+    json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json)
+}
+
 /// One level of a JSON object.
 #[derive(Default, Clone, Serialize)]
 pub(crate) struct Object<'a>(BTreeMap<String, Cow<'a, RawValue>>);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use epoch_client::{Client, Options, Tls, Token};
-use epoch_core::{Pins, trimmed};
+use epoch_core::{Pins, decode_text, trimmed};
 use serde::Deserialize;
 
 use self::units::{Size, Span, Words};
@@ -393,12 +393,8 @@ pub(crate) fn pair<'a>(
     Ok(cert.as_deref().zip(key.as_deref()))
 }
 
-/// Reads a text file, which may have a byte-order mark or be in UTF-16.
+/// Reads a text file, which is in UTF-8 unless its byte-order mark says UTF-16.
 pub(crate) fn read_text(path: &Path) -> Result<String> {
-    let read = || {
-        anyhow::Ok(String::from_utf8(
-            epoch_core::to_utf8(&std::fs::read(path)?)?.into(),
-        )?)
-    };
+    let read = || anyhow::Ok(decode_text(&std::fs::read(path)?)?.into_owned());
     read().with_context(|| format!("cannot read {}", epoch_core::path_unless_secret(path)))
 }

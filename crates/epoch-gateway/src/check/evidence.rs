@@ -9,6 +9,7 @@
 //! effect.
 
 use bytes::Bytes;
+use epoch_core::{decode_text, decode_text_lossy};
 use hyper::Response;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
@@ -27,7 +28,7 @@ pub(crate) enum Evidence {
 
 impl Check {
     pub(crate) fn evidence(&self, answer: &Response<Bytes>) -> Evidence {
-        let text = String::from_utf8_lossy(epoch_core::without_bom(answer.body()));
+        let text = decode_text_lossy(answer.body());
         match answer.status().as_u16() {
             200 => {}
             // A 404 proves absence, with two exceptions. A search answers 200 when it finds
@@ -44,6 +45,10 @@ impl Check {
         }
         if self.is_hit(&text, json.as_ref()) {
             return Evidence::Present;
+        }
+        // A replaced byte may be part of the wanted text, so such a list cannot prove its absence.
+        if decode_text(answer.body()).is_err() {
+            return Evidence::Unclear;
         }
         let links = answer.headers().get_all("link");
         let has_next_page = links
@@ -238,6 +243,24 @@ mod tests {
             };
             let answer = Response::builder().status(404).body(body.into());
             assert_eq!(check.evidence(&answer.unwrap()), expected, "{path}: {body}");
+        }
+    }
+
+    #[test]
+    fn a_list_in_an_unknown_encoding_can_be_a_hit_but_is_never_a_miss() {
+        let latin1 = &b"[\"J\xfcrgen\", \"Ada\"]"[..];
+        for (wanted, body, expected) in [
+            ("Ada", latin1, Present),
+            ("Jürgen", latin1, Unclear),
+            ("Jürgen", "\u{feff}[\"Ada\"]".as_bytes(), Absent),
+        ] {
+            let check = Check {
+                path: "/mail?all".into(),
+                contains: Some(wanted.into()),
+                ..Check::default()
+            };
+            let answer = Response::new(body.into());
+            assert_eq!(check.evidence(&answer), expected, "{wanted}: {body:?}");
         }
     }
 

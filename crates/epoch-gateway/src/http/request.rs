@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use epoch_core::{PayloadDigest, without_bom};
+use epoch_core::PayloadDigest;
 use hyper::header::CONNECTION;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method};
@@ -188,8 +188,9 @@ impl<'a> Content<'a> {
         // it contains no `=`, because an upstream that reads it as a form finds no field in it.
         let is_mislabelled = || bytes.starts_with(b"{") && !bytes.contains(&b'=');
         let (is_form, digest) = if kind == "application/json" || kind.ends_with("+json") {
-            let digest = json::digest(without_bom(bytes));
-            refuse_override(json::find(bytes, "_method")?.is_some())?;
+            let text = json::unmarked(bytes);
+            let digest = json::digest(text);
+            refuse_override(json::find(text, "_method")?.is_some())?;
             (digest.clone().map(|_| false), digest.ok())
         } else if kind == "application/x-www-form-urlencoded" && !is_mislabelled() {
             refuse_override(field(bytes, "_method")?.is_some())?;
@@ -221,7 +222,7 @@ impl<'a> Content<'a> {
     pub(crate) fn value(&self, name: &str) -> Result<Option<String>> {
         match self.is_form.clone()? {
             true => field(self.bytes, name),
-            false => json::find(without_bom(self.bytes), name),
+            false => json::find(json::unmarked(self.bytes), name),
         }
     }
 }
@@ -329,6 +330,29 @@ pub(crate) mod tests {
         let head = head("POST /search", FORM);
         for body in ["_method=DELETE", "{&_method=DELETE"] {
             assert_invalid(Content::of(&head, body.as_bytes()), "_method", body);
+        }
+    }
+
+    #[test]
+    fn json_with_a_byte_order_mark_is_judged_like_json_without() {
+        let head = head("POST /mail", JSON);
+        let content = |body: &'static str| Content::of(&head, body.as_bytes());
+        let marked = content("\u{feff}{\"to\":\"a\"}\r\n").unwrap();
+        assert_eq!(marked.digest, content(r#"{"to":"a"}"#).unwrap().digest);
+        assert_eq!(marked.value("to").unwrap().as_deref(), Some("a"));
+        let overriding = "\u{feff}{\"_method\":\"DELETE\"}";
+        assert_invalid(content(overriding), "_method", overriding);
+    }
+
+    #[test]
+    fn json_that_is_not_utf8_has_no_values_and_the_digest_of_its_bytes() {
+        let head = head("POST /mail", JSON);
+        let utf16 = "\u{feff}{\"to\":\"a\"}".encode_utf16();
+        let utf16: Vec<u8> = utf16.flat_map(u16::to_le_bytes).collect();
+        for body in [&utf16[..], b"\xef\xbb\xbf{\"to\":\"\xfc\"}"] {
+            let content = Content::of(&head, body).unwrap();
+            assert_eq!(content.digest, PayloadDigest::of(body));
+            assert_invalid(content.value("to"), "not valid", body);
         }
     }
 

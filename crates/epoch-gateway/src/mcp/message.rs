@@ -36,7 +36,7 @@ pub(crate) struct Message {
 
 impl Message {
     pub(crate) fn parse(bytes: &Bytes) -> Result<Self> {
-        let text = epoch_core::without_bom(bytes);
+        let text = json::unmarked(bytes);
         // The digest is computed only to refuse invalid JSON and duplicate keys.
         json::digest(text)?;
         let not_one =

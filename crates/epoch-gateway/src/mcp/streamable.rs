@@ -260,23 +260,19 @@ impl Streamable {
             let mut reader = EventReader::default();
             while let Ok(Some(chunk)) = body.chunk().await {
                 for data in reader.push(&chunk) {
-                    if response_id(&data).as_ref() == Some(id) {
+                    if response_id(data.as_bytes()).as_ref() == Some(id) {
                         // Read on to the stream's end, so that the connection can be reused.
                         tokio::spawn(tokio::time::timeout(RESUME_AFTER, body.whole(1_024)));
-                        return Ok(as_utf8(&data));
+                        return Ok(data.into());
                     }
-                    self.relay.stream(&head, event(&data)).await;
+                    self.relay.stream(&head, event(data.as_bytes())).await;
                 }
                 if reader.buffered_bytes() > self.site.settings.body_bytes_max() {
                     return Err(lost("has a message above body_max"));
                 }
             }
             if let Some(last) = reader.last_id {
-                set(
-                    &mut resume.headers,
-                    "last-event-id",
-                    String::from_utf8_lossy(&last),
-                );
+                set(&mut resume.headers, "last-event-id", last);
             } else if !resume.headers.contains_key("last-event-id") {
                 break;
             }
