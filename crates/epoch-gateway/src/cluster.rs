@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
-use epoch_client::v1::GetRequest;
+use epoch_client::v1::{GetRequest, WhoAmIRequest};
 use epoch_client::{Client, TrustFollower, TrustSettings};
 use epoch_core::{Certificate, Epoch, Pins, Reason, Scope, SignedBundle, VerifyError};
 use epoch_os::clock::unix_ms;
@@ -89,7 +89,11 @@ impl Cluster for RemoteCluster {
 
     fn is_held<'a>(&'a self, scope: &'a Scope, epoch: Epoch) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
-            let state = Box::pin(self.client.get(read_of(scope.as_str()))).await?;
+            let request = GetRequest {
+                scope: scope.as_str().to_owned(),
+                queue_limit: 1,
+            };
+            let state = Box::pin(self.client.get(request)).await?;
             Ok(state.held && state.epoch == Some(epoch.get()))
         })
     }
@@ -99,17 +103,11 @@ impl Cluster for RemoteCluster {
     }
 }
 
-fn read_of(scope: &str) -> GetRequest {
-    GetRequest {
-        scope: scope.to_owned(),
-        queue_limit: 1,
-    }
-}
-
 /// Logs an error if the cluster rejects the gateway's credential. Otherwise the first sign would be
 /// refused writes after the next restart.
 async fn warn_if_unknown(client: Client) {
-    let answer = Box::pin(client.get(read_of("epoch-gateway"))).await;
+    // This call needs no permission, so the cluster logs no denial for a gateway that it knows.
+    let answer = Box::pin(client.who_am_i(WhoAmIRequest {})).await;
     if answer.is_err_and(|error| error.reason() == Some(Reason::Unauthenticated)) {
         tracing::error!(
             "the cluster does not know this gateway, so grants from before its start cannot write; \

@@ -2,12 +2,44 @@
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::Cluster;
 use epoch_tests::{clock, eventually};
+use serde_json::Value;
 
 use super::answer::{Call as _, NOT_FORWARDED, UNCERTIFIED};
 use super::site::{BY_PATH, Site};
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test all"]
+async fn only_a_gateway_that_the_cluster_does_not_know_is_denied_at_its_start() -> Result<()> {
+    let mut site = Site::sqlite().await?;
+    for line in [
+        "token add ops --label only --out ops.token",
+        "token add gateway --label only --out gateway.token",
+        "grant ops --all --verbs operate --token-file ops.token",
+        "grant gateway --prefix a --verbs read --token-file ops.token",
+    ] {
+        permission(&site, line).await?;
+    }
+    let settings = format!("{BY_PATH}token_file = 'gateway.token'");
+    let known = site.gateway(&settings).await?;
+    let unknown = site.gateway(BY_PATH).await?;
+    let warning = "the cluster does not know this gateway";
+    eventually!(unknown.log()?.contains(warning));
+    assert!(!known.log()?.contains(warning));
+
+    let audit = epochctl(&site, "audit --denials -o json --token-file ops.token").await?;
+    let audit: Value = audit.parse()?;
+    let denials = audit["records"].as_array().context("no denials")?;
+    assert!(
+        denials
+            .iter()
+            .all(|denial| denial["principal"] != "gateway"),
+        "{audit}"
+    );
+    site.unharmed()
+}
 
 mod slow {
     use super::*;
