@@ -46,8 +46,8 @@ impl Ledger {
         Ok(place)
     }
 
-    /// Opens a ledger that exists. If `will_serve` is true, this checks that a PostgreSQL guard has
-    /// the latest schema migration (SQL step).
+    /// Opens a ledger that exists. If `will_serve` is true, this checks that a PostgreSQL ledger can
+    /// commit a call, and otherwise only that it can be read.
     pub(crate) async fn open(settings: &Settings, will_serve: bool) -> anyhow::Result<Self> {
         let place = ledger_place::of(settings).context(WrongSettings)?;
         if !is_url(&place) {
@@ -58,15 +58,7 @@ impl Ledger {
         let pool = Pool::new(&place, settings.schema.as_deref()).context(WrongSettings)?;
         let ledger = Self::Postgres(Box::new(pool));
         let reached = match will_serve {
-            // Also list the intents, as a version check. That fails if the guard lacks the
-            // SQL step that records failed calls.
-            true => {
-                let any = Scope::parse("probe")?;
-                ledger
-                    .probe()
-                    .await
-                    .and(ledger.intents(any, 0).await.map(drop))
-            }
+            true => ledger.probe().await,
             false => ledger.calls(false).await.map(drop),
         };
         reached.context("cannot open the ledger")?;
