@@ -86,10 +86,13 @@ async fn a_cancelled_call_completes(site: &Site, wire: &mut Http) -> Result<()> 
     let caller = tokio::spawn(wire.post(&first).send());
     let mut held = site.upstream.held("mcp").await?;
     let progress = json!({"jsonrpc": "2.0", "method": "notifications/progress"});
-    held.write(&format!("{EVENT_STREAM}data: {progress}\n\n"))
-        .await?;
-    // Events reach the caller before the call has ended. Then the caller leaves.
-    assert!(caller.await??.chunk().await?.is_some());
+    // Comments and events reach the caller before the call has ended. Then the caller leaves.
+    held.write(&format!("{EVENT_STREAM}: alive\n\n")).await?;
+    let mut stream = caller.await??;
+    assert_eq!(stream.chunk().await?, Some(":\n\n".into()));
+    held.write(&format!("data: {progress}\n\n")).await?;
+    assert!(stream.chunk().await?.is_some());
+    drop(stream);
     wire.post(&cancellation(&first)).answer().await?.is(202);
     assert_refused(&wire.ask(&call(&grant, "1")).await?, "CALL_IN_FLIGHT");
     held.write(&format!(
