@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use epoch_core::{Epoch, Scope};
-use epoch_guard::document::{FenceHeight, IntentLifetime, Prune, Pruned, Retention};
+use epoch_guard::document::{FenceHeight, IntentLifetime, KeptFor, Prune, Pruned, Retention};
 use epoch_proto::v1;
 use serde_json::json;
 
@@ -121,6 +121,12 @@ pub(crate) fn print_report(cli: &Globals, prune: &Prune, report: &Pruned) -> Cli
         );
     } else if prune.is_dry_run && report.trimmed > 0 {
         remark("nothing was changed; to prune, add --yes");
+    }
+    if report.kept.contains_key(&KeptFor::AboveHolders) {
+        remark(
+            "some fences stay, because removing them would shut out current holders; prune again \
+             when those grants have ended, or prune each longer --prefix by itself",
+        );
     }
     check_undamaged(&report.damaged)
 }

@@ -3,6 +3,9 @@
 //! Invariant: the floor is stored before any fence is removed, and a fence is removed only if it
 //! has not changed since it was judged. Clocks only select the scopes, so a wrong clock admits no
 //! late write.
+//!
+//! Invariant: a prune shuts out no current holder. The floor lists the holders below it as exempt,
+//! and stays below every holder that does not fit into that list.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,6 +14,10 @@ use epoch_core::{ClusterId, Incarnation, Scope, epoch_time};
 use serde::Serialize;
 
 use super::{FenceDocument, FenceHeight, Retention, label};
+
+/// The most holders that a floor exempts. Their list must stay short, because each scope's first
+/// write reads it.
+const SPARED_MAX: usize = 10_000;
 
 /// Which scopes to prune, and what their cluster says about them.
 #[derive(Debug, Clone)]
@@ -67,6 +74,8 @@ pub enum KeptFor {
     Moved,
     /// The fence is above the cluster's incarnation. As a floor, it would refuse every new scope.
     Ahead,
+    /// As a floor, the fence would shut out more current holders than a floor can exempt.
+    AboveHolders,
 }
 
 impl std::fmt::Display for KeptFor {
@@ -80,6 +89,7 @@ impl std::fmt::Display for KeptFor {
             Self::LiveIntents => "with intents that have not expired",
             Self::Moved => "changed meanwhile",
             Self::Ahead => "ahead of the cluster (see `repair`)",
+            Self::AboveHolders => "newer than too many current grants",
         })
     }
 }
@@ -123,9 +133,25 @@ impl Prune {
         super::is_stored_name(stored_name) && stored_name.starts_with(&label(&self.prefix))
     }
 
-    /// Decides what to do with a scope. Returns `None` for a scope outside the prefix.
+    /// Returns the lowest grant that a floor could not exempt, or `None` if it can exempt all. The
+    /// floor must stay below that grant.
     #[must_use]
-    pub fn judge(&self, found: &PruneCandidate<'_>, retention: &Retention) -> Option<PruneVerdict> {
+    pub fn floor_limit(&self) -> Option<FenceHeight> {
+        let mut grants: Vec<_> = self.held.values().copied().collect();
+        grants.sort_unstable();
+        grants.get(SPARED_MAX).copied()
+    }
+
+    /// Decides what to do with a scope. Returns `None` for a scope outside the prefix.
+    /// `floor_limit` is the result of [`floor_limit`](Self::floor_limit), which is too slow to
+    /// repeat for each scope.
+    #[must_use]
+    pub fn judge(
+        &self,
+        found: &PruneCandidate<'_>,
+        retention: &Retention,
+        floor_limit: Option<FenceHeight>,
+    ) -> Option<PruneVerdict> {
         let state = found.state;
         if !state.scope.as_str().starts_with(&self.prefix) {
             return None;
@@ -152,6 +178,9 @@ impl Prune {
             Some(_) if found.has_objects => KeptFor::Objects,
             Some(age) if self.now_s.saturating_sub(used_s) <= age.as_secs() => KeptFor::RecentUse,
             Some(_) if trimmed.intent_count() > 0 => KeptFor::LiveIntents,
+            Some(_) if floor_limit.is_some_and(|limit| found.height >= limit) => {
+                KeptFor::AboveHolders
+            }
             Some(_) => return Some(PruneVerdict::Forget),
         };
         // Storing a document counts as a use of its scope. So do not remove expired intents from a

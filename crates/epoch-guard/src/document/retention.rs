@@ -15,10 +15,6 @@ use crate::repair::{Ahead, FenceHeight, Scan};
 
 const DAY_S: u64 = 86_400;
 const INTENT_AGE_S_DEFAULT: u64 = 7 * DAY_S;
-/// The limit on a floor's list of scopes that are exempt because they are held. The list must stay
-/// short, because each scope's first write reads it. The holder of a scope that does not fit into
-/// the list may have to acquire again.
-const SPARED_MAX: usize = 10_000;
 
 /// The highest fence that was pruned under one prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,8 +26,8 @@ pub struct PrunedFloor {
     pub prefix: String,
     /// A scope's first write must be above this height.
     pub height: FenceHeight,
-    /// The scopes that the latest prune skipped because they were held. Each keeps the floor that
-    /// it had before that prune.
+    /// The scopes whose holders the latest prune would otherwise have shut out. Each keeps the floor
+    /// that it had before that prune.
     spared: BTreeMap<Scope, Option<FenceHeight>>,
 }
 
@@ -172,13 +168,10 @@ impl Retention {
         let height = old.as_ref().map_or(height, |old| old.height.max(height));
         let spared = held
             .iter()
-            .filter(|(_, grant)| **grant <= height)
-            .take(SPARED_MAX)
-            .map(|(scope, _)| {
-                (
-                    scope.clone(),
-                    old.as_ref().and_then(|old| old.height_for(scope)),
-                )
+            .filter_map(|(scope, &grant)| {
+                let kept = old.as_ref().and_then(|old| old.height_for(scope));
+                // A grant that the old floor refuses already would gain nothing from the list.
+                (kept < Some(grant) && grant <= height).then(|| (scope.clone(), kept))
             })
             .collect();
         self.floors.push(PrunedFloor {

@@ -50,8 +50,9 @@ pub(super) async fn run(location: &Location, prune: &Prune) -> ObjectResult<Prun
         }
     }
     let mut report = Pruned::default();
+    let floor_limit = prune.floor_limit();
     for batch in folders.chunks(BATCH_SCOPES) {
-        one_batch(store, prune, batch.to_vec(), &mut report).await?;
+        one_batch(store, prune, floor_limit, batch.to_vec(), &mut report).await?;
     }
     Ok(report)
 }
@@ -59,12 +60,13 @@ pub(super) async fn run(location: &Location, prune: &Prune) -> ObjectResult<Prun
 async fn one_batch(
     store: &dyn Store,
     prune: &Prune,
+    floor_limit: Option<FenceHeight>,
     folders: Vec<String>,
     report: &mut Pruned,
 ) -> ObjectResult<()> {
     let retention = retention::read(store).await?;
     let mut examined = stream::iter(folders)
-        .map(|folder| examine(store, prune, &retention, folder))
+        .map(|folder| examine(store, prune, floor_limit, &retention, folder))
         .buffered(PARALLEL_REQUESTS);
     let mut spent = Vec::new();
     while let Some(result) = examined.next().await {
@@ -100,6 +102,7 @@ async fn one_batch(
 async fn examine(
     store: &dyn Store,
     prune: &Prune,
+    floor_limit: Option<FenceHeight>,
     retention: &Retention,
     folder: String,
 ) -> ObjectResult<Examined> {
@@ -142,7 +145,7 @@ async fn examine(
         changed_s: changed.map_or(prune.now_s, |since| since.as_secs()),
         has_objects: !listing.objects.is_empty(),
     };
-    Ok(match prune.judge(&candidate, retention) {
+    Ok(match prune.judge(&candidate, retention, floor_limit) {
         None => Examined::Outside,
         Some(PruneVerdict::Forget) => Examined::Spent(SpentScope {
             scope: listing.state.scope,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;
-use epoch_core::{Certificate, IntentId};
+use epoch_core::{Certificate, IntentId, Scope};
 use epoch_guard::document::{Denied, KeptFor, Prune, stored_name};
 use epoch_guard::object::object_store::memory::InMemory;
 use epoch_guard::object::{Content, ObjectError, ObjectGuard, Unfenced, Write};
@@ -195,6 +195,36 @@ async fn a_holder_is_spared_a_new_floor_but_none_that_it_was_under() -> Result<(
     assert!(is_below_floor(&guard, "jobs/slow", 4).await?);
     assert!(is_below_floor(&guard, "jobs/second", 9).await?);
     assert!(!is_below_floor(&guard, "jobs/second", 10).await?);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tools (shell): run scripts/test all"]
+async fn a_floor_stays_below_the_holders_that_it_cannot_spare() -> Result<()> {
+    let (_folder, guard) = open()?;
+    for (scope, epoch) in [("jobs/below", 6), ("jobs/level", 7), ("jobs/above", 9)] {
+        run_job(&guard, scope, epoch).await?;
+    }
+    let height = |epoch| anyhow::Ok(certificate_for("jobs/", epoch, 0)?.fence().into());
+    // These holders fill the floor's list. The latest of all comes first by name.
+    let (mut prune, early) = (prune_in(8)?, height(5)?);
+    for number in 0..10_000 {
+        prune.held.insert(format!("jobs/{number}").parse()?, early);
+    }
+    prune.held.insert("jobs/-latest".parse()?, height(7)?);
+
+    let report = guard.prune(&prune).await?;
+    assert_eq!(report.forgotten, ["jobs/below".parse()?]);
+    assert_eq!(report.kept, [(KeptFor::AboveHolders, 2)].into());
+    assert!(is_below_floor(&guard, "jobs/below", 6).await?);
+    for (scope, epoch) in [("jobs/-latest", 7), ("jobs/9999", 5)] {
+        assert!(!is_below_floor(&guard, scope, epoch).await?, "{scope}");
+    }
+
+    // Once a grant has ended, the list has room for all.
+    prune.held.remove(&"jobs/0".parse::<Scope>()?);
+    assert_eq!(guard.prune(&prune).await?.forgotten.len(), 2);
+    assert!(!is_below_floor(&guard, "jobs/9998", 5).await?);
     Ok(())
 }
 

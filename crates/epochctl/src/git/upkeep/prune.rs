@@ -20,6 +20,8 @@ use crate::git::fence::{FencePast, FenceVersion, fence_ref, notice_ref};
 struct PrunePlan {
     /// The prune's report, assuming that no fence moves meanwhile.
     report: Pruned,
+    /// The grant that the floor must stay below.
+    floor_limit: Option<FenceHeight>,
     /// The highest of the fences that will be removed.
     highest: Option<FenceHeight>,
     /// The versions that drop expired intents.
@@ -36,6 +38,7 @@ impl FenceRepository {
             mut report,
             highest,
             trims,
+            ..
         } = self.plan(prune, &refs).await?;
         if prune.is_dry_run {
             return Ok(report);
@@ -72,7 +75,10 @@ impl FenceRepository {
 
     async fn plan(&self, prune: &Prune, refs: &ListedRefs) -> Result<PrunePlan, RepositoryError> {
         let retention = self.retention_in(refs).await?;
-        let mut plan = PrunePlan::default();
+        let mut plan = PrunePlan {
+            floor_limit: prune.floor_limit(),
+            ..PrunePlan::default()
+        };
         let visit = async |found| self.examine(prune, &retention, &found, &mut plan).await;
         let is_wanted = |name: &str| prune.may_cover(name);
         plan.report.damaged = self.visit_fences(refs, is_wanted, visit).await?;
@@ -93,7 +99,7 @@ impl FenceRepository {
             changed_s: found.changed_s(prune.now_s),
             has_objects: false,
         };
-        match prune.judge(&candidate, retention) {
+        match prune.judge(&candidate, retention, plan.floor_limit) {
             None => {}
             Some(PruneVerdict::Forget) => {
                 plan.highest = plan.highest.max(Some(candidate.height));
