@@ -63,10 +63,6 @@ DECLARE
 BEGIN
     IF cardinality(unseen) = 0 THEN
         RETURN false;
-    ELSIF NOT EXISTS (SELECT FROM epoch_guard.migration WHERE version = 15) THEN
-        -- This transaction's snapshot is from before version 15, which created `seen_trigger`. Every
-        -- trigger would wrongly look unseen.
-        RETURN false;
     END IF;
     hash := hashtextextended(unseen::text, 0);
     filled := ARRAY(SELECT u.target FROM unnest(unseen) u

@@ -46,8 +46,6 @@ BEGIN
             format('scopes cannot be forgotten after %s', epoch_guard.shown(after::text)),
             'give a duration from 1 second to 100 years');
     END IF;
-    PERFORM epoch_guard.await_older_transactions()
-    WHERE NOT EXISTS (SELECT FROM epoch_guard.forget_rule) AND NOT EXISTS (SELECT FROM epoch_guard.floor);
     PERFORM epoch_guard.reschedule_sweep();
     INSERT INTO epoch_guard.forget_rule VALUES (prefix, justify_hours(after))
     ON CONFLICT ON CONSTRAINT forget_rule_pkey DO UPDATE SET after = excluded.after;

@@ -9,8 +9,7 @@
 -- successor's.
 --
 -- Only roles given to allow_gateway() may use the ledger, because they can confirm a grant and resolve
--- a call in doubt. The argument `call` is the JSON object that src/postgres/ledger.rs builds. An older
--- gateway may omit the members `addressed` and `replays_failures`.
+-- a call in doubt. The argument `call` is the JSON object that src/postgres/ledger.rs builds.
 
 -- This table holds the open calls, and the calls that were in doubt and have been resolved. If a call's
 -- owner finishes the call, its row is deleted.
@@ -115,8 +114,8 @@ BEGIN
 END $$;
 
 -- The part of begin_call() that needs the owner's rights. Returns NULL if the wait for the fence's lock
--- timed out. Otherwise returns the decision as `begun`, with the intent's `round`. If `call` has no
--- member `replays_failures`, returns only the decision.
+-- timed out. Otherwise returns the decision as `begun`, with the intent's `round`. Without the member
+-- `replays_failures`, as for a barrier, it returns only the decision.
 CREATE FUNCTION epoch_guard.try_begin_call(certificate text, scope text, call jsonb)
 RETURNS jsonb LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$
@@ -197,16 +196,16 @@ BEGIN
     -- again if the call in flight fails.
     SELECT * INTO blocker FROM (
         SELECT c.id, c.state = 'in_doubt' AS in_doubt, is_same_request,
-            (c.incarnation, c.epoch) <> (fence.incarnation, fence.epoch) AS is_older,
+            (c.incarnation, c.epoch) <> (fence.incarnation, fence.epoch) AS is_earlier,
             (c.intent = intent OR (c.state = 'in_doubt' OR intent IS NULL) AND is_same_request)
                 IS TRUE AS is_same
         FROM epoch_guard.calls c, epoch_guard.is_same_request(c.payload_sha256, request)
         WHERE c.scope = fence.scope AND c.resolved IS NULL
-    ) o WHERE is_older OR is_same OR expected IS NOT NULL ORDER BY is_same DESC, in_doubt DESC LIMIT 1;
+    ) o WHERE is_earlier OR is_same OR expected IS NOT NULL ORDER BY is_same DESC, in_doubt DESC LIMIT 1;
     IF blocker.id IS NOT NULL THEN
         RETURN jsonb_build_object('blocked', jsonb_build_object(
             'call', blocker.id, 'in_doubt', blocker.in_doubt, 'raised', raised,
-            'is_repeat', blocker.is_same AND NOT blocker.is_older AND (blocker.is_same_request OR blocker.in_doubt)));
+            'is_repeat', blocker.is_same AND NOT blocker.is_earlier AND (blocker.is_same_request OR blocker.in_doubt)));
     ELSIF id IS NULL THEN
         RETURN jsonb_build_object('barrier',
             jsonb_build_object('raised', raised, 'revision', fence.revision));

@@ -32,6 +32,10 @@ BEGIN
         ELSIF installed = latest THEN
             PERFORM set_config('role', callers_role, true);
             RETURN;
+        ELSIF installed < 21 THEN
+            -- Only from version 21 on may writers go on during the upgrade. An open transaction keeps running
+            -- the functions that it has cached, and those of an earlier version may ignore the floors.
+            LOCK epoch_guard.config, epoch_guard.fence;
         END IF;
         INSERT INTO epoch_guard.migration SELECT generate_series(installed + 1, latest), false;
     ELSIF to_regnamespace('epoch_guard') IS NULL THEN

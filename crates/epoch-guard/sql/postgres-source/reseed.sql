@@ -58,13 +58,6 @@ BEGIN
     GROUP BY g.scope;
 END $$;
 
--- This overload of reseed() takes no `log_index`. It is refused while the cluster's clock is ahead of
--- the database's.
-CREATE FUNCTION epoch_guard.reseed(incarnation uuid, epoch bigint, grants jsonb DEFAULT '[]')
-RETURNS void LANGUAGE sql AS $$
-    SELECT epoch_guard.reseed(incarnation, epoch, grants, NULL)
-$$;
-
 -- Whether a grant was made before the last reseed, and was not listed. `fence` is the certificate's
 -- claim of that name.
 CREATE FUNCTION epoch_guard.had_ended(fence jsonb, config epoch_guard.config) RETURNS boolean

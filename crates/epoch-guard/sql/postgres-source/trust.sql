@@ -307,9 +307,9 @@ $$;
 
 -- Whether a client should call import_bundles() before it presents this certificate.
 --
--- A client written for version 6 of the guard's schema cannot answer a challenge, but it fetches a
--- fresh certificate whenever this function returns true. So the function also returns true if the
--- cutoff is in the past, and a certificate issued now would pass.
+-- A client that cannot get an answer to a challenge fetches a fresh certificate whenever this function
+-- returns true. So the function also returns true if the cutoff is in the past, and a certificate issued
+-- now would pass.
 CREATE FUNCTION epoch_guard.needs_bundles(certificate text) RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET jit = off AS $$

@@ -1,4 +1,4 @@
-        -- The changes to the tables, rows and grants of an older guard, each under its version. This is
+        -- The changes to the tables, rows and grants of an installed guard, each under its version. This is
         -- a part of main.sql, which has created the new tables and replaced all routines by now.
         IF installed < 8 THEN
             INSERT INTO epoch_guard.last_reseed DEFAULT VALUES;
@@ -72,13 +72,14 @@
                 UNION ALL
                 SELECT oid, 'pg_proc', 'ROUTINE ' || oid::regprocedure FROM pg_proc
                 WHERE pronamespace = to_regnamespace('epoch_guard') AND (
-                    proname IN ('allow_added', 'announce_epoch', 'begin_anew', 'by_headers', 'comb', 'comb_sum',
-                        'database_cutoff', 'decide', 'defer_sweep', 'is_below_floor', 'is_seeded', 'last_writer',
-                        'multiples_of', 'occurrence', 'occurrence_id', 'problems_12', 'problems_13', 'record_headers',
-                        'record_order', 'refill_12', 'refill_13', 'refill_14', 'refill_15', 'replace_if_expired',
-                        'request_sweep', 'set_pin', 'standing_at', 'sweep_at_commit', 'sweep_calls', 'sweep_failures',
-                        'sweep_guesses', 'sweep_headers', 'sweep_intents', 'verified_now')
-                    OR (proname, pronargs) IN (('lock_fence', 6), ('verify', 2)))
+                    proname IN ('allow_added', 'announce_epoch', 'await_older_transactions', 'begin_anew',
+                        'by_headers', 'comb', 'comb_sum', 'database_cutoff', 'decide', 'defer_sweep', 'is_below_floor',
+                        'is_seeded', 'last_writer', 'multiples_of', 'occurrence', 'occurrence_id', 'problems_12',
+                        'problems_13', 'record_headers', 'record_order', 'refill_12', 'refill_13', 'refill_14',
+                        'refill_15', 'replace_if_expired', 'request_sweep', 'set_pin', 'standing_at',
+                        'sweep_at_commit', 'sweep_calls', 'sweep_failures', 'sweep_guesses', 'sweep_headers',
+                        'sweep_intents', 'verified_now')
+                    OR (proname, pronargs) IN (('lock_fence', 6), ('reseed', 3), ('verify', 2)))
             ) retired (oid, catalog, object) ORDER BY catalog
         LOOP
             BEGIN

@@ -15,12 +15,13 @@ CREATE TABLE epoch_guard.migration (
 );
 
 -- Refuses a guard that the client cannot use. `known` is the version that the client needs. Libraries call
--- this with each write, so it sets no search_path, and every name is schema-qualified.
+-- this with each write, so it sets no search_path, and every name is schema-qualified. It also saves a query
+-- for the version 21 that they ask for, which every guard with this function has.
 CREATE FUNCTION epoch_guard.require_version(known integer) RETURNS boolean
 LANGUAGE plpgsql STABLE SECURITY DEFINER AS $$
 BEGIN
     PERFORM FROM epoch_guard.migration m WHERE m.breaking AND m.version OPERATOR(pg_catalog.>) known;
-    IF FOUND OR known OPERATOR(pg_catalog.>) 14 THEN
+    IF FOUND OR known OPERATOR(pg_catalog.>) 21 THEN
         PERFORM epoch_guard.refuse('NOT_READY', 'version',
             pg_catalog.format('the guard is at version %s, and this client is for version %s',
                 installed, known),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::driver::{Connection, Isolation, Transaction};
 use super::error::GuardError;
-use super::schema::{Schema, WRITERS_VERSION};
+use super::schema::{Schema, VERSION_MIN};
 
 #[derive(Debug)]
 pub(super) struct SqlCall {
@@ -21,7 +21,7 @@ impl SqlCall {
     pub(super) fn new(schema: &Schema, step: &'static str, select: &str) -> Self {
         let sql = format!(
             "SELECT to_json(answer)::text FROM ({select}) answer
-            WHERE epoch_guard.require_version({WRITERS_VERSION})"
+            WHERE epoch_guard.require_version({VERSION_MIN})"
         );
         Self {
             schema: schema.clone(),

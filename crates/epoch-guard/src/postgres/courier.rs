@@ -19,7 +19,7 @@ use super::server_error::ServerError;
 const PAUSE_UNDECIDED: Duration = Duration::from_secs(5);
 /// The pause after a refusal. The guard's owner may add a pin or a privilege at any time.
 const PAUSE_REFUSED: Duration = Duration::from_secs(60);
-/// The pause after a success. A restore of the database may bring an older bundle back.
+/// The pause after a success. A restore of the database may bring an earlier bundle back.
 const PAUSE_DELIVERED: Duration = Duration::from_secs(300);
 /// After this many tries with another importer in the way, the delivery is reported.
 const BLOCKED_TRIES_QUIET: u32 = 12;

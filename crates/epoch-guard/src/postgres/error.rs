@@ -8,6 +8,9 @@ use super::refusal::SqlRefusal;
 use super::schema::Schema;
 use super::server_error::ServerError;
 
+/// Follows the guard's own advice if the guard refuses this client's version.
+const VERSION_STEP: &str = r#"; this client needs at least the guard of 0.2.0 (upgrade step "Stop a cluster older than 0.2.0" in the changelog of 0.3.0)"#;
+
 /// Why a guard operation failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -124,8 +127,17 @@ impl GuardError {
                 message: message.to_owned(),
             },
             Some(("25P02", _)) => Self::TransactionAborted,
-            _ => Self::at(step, error),
+            _ => Self::at(step, error).with_version_step(),
         }
+    }
+
+    fn with_version_step(mut self) -> Self {
+        if let Self::Refused { refusal, .. } = &mut self
+            && refusal.check == "version"
+        {
+            refusal.next_step += VERSION_STEP;
+        }
+        self
     }
 
     /// Converts the error of a commit that first checks its transaction.
@@ -174,7 +186,7 @@ pub enum WriteError<E: Error + 'static> {
     /// write, or if that write has a conflict.
     #[error(transparent)]
     Guard(#[from] GuardError),
-    /// The business write failed. Everything was rolled back, the fence included. To keep older
+    /// The business write failed. Everything was rolled back, the fence included. To keep earlier
     /// holders out anyway, call [`PostgresGuard::advance`](super::PostgresGuard::advance).
     #[error("the business write failed; everything was rolled back, the fence included")]
     Business(#[source] E),

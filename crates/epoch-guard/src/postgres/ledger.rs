@@ -67,8 +67,7 @@ impl PostgresGuard {
             .begun)
     }
 
-    /// Like [`begin_call`](Self::begin_call), with a narrower rule for what counts as a retry. Any
-    /// rule other than the default needs the guard's schema at version 19 or later.
+    /// Like [`begin_call`](Self::begin_call), with a narrower rule for what counts as a retry.
     pub async fn begin_matching(
         &self,
         connection: &mut impl Connection,
@@ -76,18 +75,13 @@ impl PostgresGuard {
         matching: &Matching,
     ) -> Result<Matched, GuardError> {
         let call = entry.call.as_ref().map(|call| call_json(call, matching));
-        let mut select = "SELECT begun, begun #>> '{replay,outcome_hex}' AS outcome,
+        // The answer to a barrier is the decision alone.
+        let select = "SELECT begun, begun #>> '{replay,outcome_hex}' AS outcome,
                 answer -> 'round' AS round, begun #> '{replay,is_failure}' AS is_failure,
                 begun #>> '{refused,first_outcome_hex}' AS first_outcome
             FROM epoch_guard.begin_call($1, $2, $3::jsonb, $4) answer,
-                coalesce(answer -> 'begun', answer) begun"
-            .to_owned();
-        // A guard with an older schema would ignore the rule. Name a function that such a guard
-        // lacks, so that the statement fails instead.
-        if matching.addressee.is_some() || matching.replays_failures {
-            select += " WHERE 'epoch_guard.fail_call'::regproc IS NOT NULL";
-        }
-        let call = SqlCall::new(&self.schema, "begin the call", &select)
+                coalesce(answer -> 'begun', answer) begun";
+        let call = SqlCall::new(&self.schema, "begin the call", select)
             .text(&*entry.token)
             .text(entry.scope.as_str())
             .text(call.as_deref())
@@ -131,8 +125,7 @@ impl PostgresGuard {
         call.run::<IgnoredAny>(connection).await.map(drop)
     }
 
-    /// Returns whether the call may be sent again. If so, send it within [`CALL_LEASE_MS`]. This
-    /// method needs the guard's schema at version 16 or later.
+    /// Returns whether the call may be sent again. If so, send it within [`CALL_LEASE_MS`].
     pub async fn resend_call(
         &self,
         connection: &mut impl Connection,
@@ -152,8 +145,7 @@ impl PostgresGuard {
         Ok(!call.run::<IgnoredAny>(connection).await?.is_empty())
     }
 
-    /// Commits a test write, which fails if recording a call would fail. This method needs the
-    /// guard's schema at version 16 or later.
+    /// Commits a test write, which fails if recording a call would fail.
     pub async fn probe_ledger(&self, connection: &mut impl Connection) -> Result<(), GuardError> {
         let select = "SELECT FROM epoch_guard.probe_ledger()";
         let call = SqlCall::new(&self.schema, "probe the ledger", select);
@@ -193,8 +185,7 @@ impl PostgresGuard {
         Ok(call.run(connection).await?.pop())
     }
 
-    /// Ends a call as failed. Returns `None` if the call has already ended. This method,
-    /// `reopen_intent` and `ended_intents` need the guard's schema at version 19 or later.
+    /// Ends a call as failed. Returns `None` if the call has already ended.
     pub async fn fail_call(
         &self,
         connection: &mut impl Connection,

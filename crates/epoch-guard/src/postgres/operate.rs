@@ -128,7 +128,7 @@ impl PostgresGuard {
     /// verifies them back to its pin. Returns whether anything was new.
     ///
     /// # Errors
-    /// The chain does not verify or is older than the guard's, or PostgreSQL fails.
+    /// The chain does not verify or is behind the guard's, or PostgreSQL fails.
     pub async fn import_bundles(
         &self,
         connection: &mut impl Connection,

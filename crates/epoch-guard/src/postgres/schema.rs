@@ -10,8 +10,9 @@ const NAME_BYTES_MAX: usize = 63;
 
 /// The version of the guard that this crate installs.
 pub const VERSION: i32 = 22;
-/// The version that writers need. They pass it to the SQL function `require_version`.
-pub(super) const WRITERS_VERSION: i32 = 6;
+/// The version that this crate's calls need, which is that of release 0.2.0. They pass it to the SQL
+/// function `require_version`.
+pub(super) const VERSION_MIN: i32 = 21;
 
 /// The name of the guard's schema: lower-case letters, digits and `_`. Displayed as SQL needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]

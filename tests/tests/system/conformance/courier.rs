@@ -17,8 +17,8 @@ async fn a_courier_updates_a_guard_that_is_several_bundles_behind() -> Result<()
     let (mut cluster, postgres) = tokio::try_join!(Cluster::start(), Postgres::start())?;
     let chain = cluster.epochctl_ok(&["key", "bundle"]).await?;
     let pin = cluster.pin()?.to_string();
-    // Step 18 is the guard of the first release.
-    postgres.guarded_database_at(18, "db", &pin, &chain).await?;
+    // Version 21 is the guard of the last release.
+    postgres.guarded_database_at(21, "db", &pin, &chain).await?;
     let stolen = JsonGrant::acquire(&cluster.leader_client().await?, "a").await?;
     let client = cluster.library_client()?;
     let keys = async || anyhow::Ok(client.keys(v1::KeysRequest::default()).await?.keys);

@@ -1,14 +1,11 @@
 //! Tests of a certificate's first use. They cover the guard's functions that neither wait nor
-//! refuse, and the upgrade that adds those functions.
+//! refuse.
 
 use anyhow::{Result, ensure};
-use epoch_guard::postgres::{Schema, install_sql};
-use epoch_tests::postgres::{Postgres, guard_sql};
 use epoch_tests::wait;
-use serde_json::json;
 use tokio_postgres::Client;
 
-use super::{admit, certificate, claims, connect, first_bundle, guarded, now_s, pin, signed};
+use super::{admit, certificate, claims, connect, first_bundle, guarded, now_s, signed};
 
 /// Runs `call`, and returns its result row as text, if there is one. In `call`, `$1` is the
 /// certificate.
@@ -108,49 +105,5 @@ async fn a_successor_ends_a_stalled_transaction_that_was_admitted_at_once() -> R
     let successor = connect(&postgres.url("app", "db")).await?;
     assert_eq!(admit(&successor, &certificate("a", 2), "a").await?, None);
     assert!(stalled.batch_execute("COMMIT").await.is_err());
-    Ok(())
-}
-
-#[tokio::test]
-#[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
-async fn an_upgrade_passes_a_verification_in_flight_and_an_older_snapshot() -> Result<()> {
-    let postgres = Postgres::start().await?;
-    let url = postgres.url("test", "postgres");
-    let (owner, writer, earlier) = tokio::try_join!(connect(&url), connect(&url), connect(&url))?;
-    owner.batch_execute(&guard_sql(17)?).await?;
-    let chain = json!({ "bundles": [first_bundle(now_s())] });
-    let trust = format!(
-        "SELECT epoch_guard.pin('{}'), epoch_guard.import_bundles('{chain}')",
-        pin()
-    );
-    owner.batch_execute(&trust).await?;
-    let snapshot = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1";
-    earlier.batch_execute(snapshot).await?;
-
-    // Lock a table that the old ed25519_verify() reads, so that the writer blocks in the middle of
-    // that function.
-    owner
-        .batch_execute("BEGIN; LOCK epoch_guard.multiples")
-        .await?;
-    let upgrade = async {
-        let waiting = wait::until("the writer waits", async || {
-            let sql = "SELECT FROM pg_locks WHERE NOT granted";
-            Ok(owner.query_one(sql, &[]).await?)
-        });
-        waiting.await?;
-        owner
-            .batch_execute(&install_sql(&Schema::default()))
-            .await?;
-        anyhow::Ok(owner.batch_execute("COMMIT").await?)
-    };
-    let in_flight = certificate("a", 1);
-    let (refusal, ()) = tokio::try_join!(admit(&writer, &in_flight, "a"), upgrade)?;
-    assert_eq!(refusal, None);
-    assert_eq!(admit(&earlier, &certificate("b", 1), "b").await?, None);
-
-    // There are five combs (precomputed tables of a point's multiples): one for the base point, and
-    // one for each of the bundle's four keys.
-    let combs = "SELECT count(*) / 1024 FROM epoch_guard.comb_entry";
-    assert_eq!(postgres.sql("postgres", combs).await?, "5\n");
     Ok(())
 }

@@ -145,7 +145,7 @@ async fn a_writer_cannot_touch_the_guard_whatever_the_default_privileges_grant()
         "UPDATE epoch_guard.config SET keys = '{}'",
         "SELECT epoch_guard.pin('x', true)",
         "SELECT epoch_guard.configure('skew', '1h')",
-        "SELECT epoch_guard.reseed(NULL, 1)",
+        "SELECT epoch_guard.reseed(NULL, 1, '[]', 1)",
         "SELECT epoch_guard.stop_forgetting('a')",
         "SELECT epoch_guard.sweep()",
         "DELETE FROM epoch_guard.floor",

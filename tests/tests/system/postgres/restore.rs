@@ -150,7 +150,7 @@ async fn a_reseed_tells_old_grants_from_new_ones_while_the_clusters_time_is_ahea
     // scope's epochs begin at the same number.
     let first = ((now_s() + 1_800) * 1_000) << 10;
     let reseed = format!("SELECT epoch_guard.reseed('{INCARNATION}', {first} + 1, '[]'");
-    let without_index = postgres.psql("db", &format!("{reseed})")).await?;
+    let without_index = postgres.psql("db", &format!("{reseed}, NULL)")).await?;
     without_index.exits(3, &["time is ahead"])?;
     postgres.sql("db", &format!("{reseed}, 500)")).await?;
 

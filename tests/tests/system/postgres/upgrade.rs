@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::fs;
 
 use anyhow::{Result, ensure};
-use epoch_guard::postgres::VERSION;
+use epoch_guard::postgres::{PostgresGuard, VERSION};
 use epoch_tests::binaries::{binary, installed};
 use epoch_tests::cluster::Cluster;
 use epoch_tests::command_line::{self, run_offline};
@@ -192,6 +192,21 @@ async fn an_upgrade_does_not_wait_for_a_backup() -> Result<()> {
     let _backup = db.open("test", &lock).await?;
     upgrade(&db).await?;
     expect_intact(&db).await
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test all"]
+async fn the_rust_guard_names_the_upgrade_step_until_the_guard_is_new_enough() -> Result<()> {
+    let db = Database::at_version(18, Postgres::start().await?, REPORT).await?;
+    let (guard, scope) = (PostgresGuard::default(), "r/1".parse()?);
+    let mut app = db.connect("app").await?;
+    let message = guard.fence(&mut app, &scope).await.unwrap_err().to_string();
+    for part in ["at version 18", "guard install", "(upgrade step"] {
+        ensure!(message.contains(part), "{message}");
+    }
+    upgrade(&db).await?;
+    assert_eq!(guard.fence(&mut app, &scope).await?, None);
+    Ok(())
 }
 
 /// Each of these programs runs three jobs, upgrades the guard, and runs three more on the same

@@ -76,7 +76,7 @@ async fn the_owner_sets_rules_and_a_real_grant_is_forgotten() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs tools (postgres, pgbouncer): run scripts/test all"]
-async fn an_upgrade_passes_an_open_write_but_the_first_rule_waits_for_it() -> Result<()> {
+async fn an_upgrade_to_floors_waits_for_an_open_write_and_dates_its_fences() -> Result<()> {
     let postgres = Postgres::start().await?;
     let url = postgres.url("test", "postgres");
     let (owner, writer) = tokio::try_join!(connect(&url), connect(&url))?;
@@ -90,16 +90,21 @@ async fn an_upgrade_passes_an_open_write_but_the_first_rule_waits_for_it() -> Re
     let (unused, write) = (admit_once("jobs/a", 2), admit_once("kept/a", 2));
     let open = format!("BEGIN; {unused} {write}");
     writer.batch_execute(&open).await?;
-    owner
-        .batch_execute(&install_sql(&Schema::default()))
-        .await?;
-
-    let forget = "SELECT epoch_guard.forget('jobs/', '30d')";
-    assert_eq!(answer(&owner, forget).await, "NOT_READY upgrade");
-    writer.batch_execute("COMMIT").await?;
+    let script = install_sql(&Schema::default());
+    let commit = async {
+        let waiting = wait::until("the upgrade waits", async || {
+            let sql = "SELECT FROM pg_locks WHERE NOT granted";
+            Ok(writer.query_one(sql, &[]).await?)
+        });
+        waiting.await?;
+        anyhow::Ok(writer.batch_execute("COMMIT").await?)
+    };
+    let upgrade = async { anyhow::Ok(owner.batch_execute(&script).await?) };
+    tokio::try_join!(upgrade, commit)?;
     assert_eq!(answer(&writer, &write).await, "1");
 
     // The fence has no recorded time of last use, so its age counts from the upgrade.
+    let forget = "SELECT epoch_guard.forget('jobs/', '30d')";
     let later = "DELETE FROM epoch_guard.intent; DELETE FROM epoch_guard.sweep_pass;
         UPDATE epoch_guard.migration SET applied_at = applied_at - interval '20d' WHERE version = 17";
     for expected in ["EPOCH_SUPERSEDED fence", BELOW_FLOOR] {
@@ -126,7 +131,7 @@ mod slow {
         // A cluster whose disks were rolled back lists the old grant as current.
         let grants = json!([{"scope": "jobs/a", "epoch": 1}]);
         let reseed = format!(
-            "SELECT epoch_guard.reseed('{INCARNATION}', {}, '{grants}')",
+            "SELECT epoch_guard.reseed('{INCARNATION}', {}, '{grants}', NULL)",
             epoch_now()
         );
         let as_on_a_logical_replica = "ALTER SEQUENCE epoch_guard.floor_epoch_bound RESTART;
