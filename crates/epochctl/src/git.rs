@@ -22,7 +22,7 @@
 //! | Owner | `upkeep.rs`, `upkeep/by_push.rs` | Listing and changing the guard's refs, in the server's folder or from a clone. |
 //! | | `upkeep/fences.rs` | Reading the fences of many scopes. |
 //! | | `upkeep/prune.rs`, `upkeep/retention.rs` | Removing fences; setting the lifetime of intents. |
-//! | | `upkeep/convert.rs` | Turning the commits of older versions into tags. |
+//! | | `upkeep/convert.rs` | Turning the commits of 0.2.0 and before into tags. |
 //! | | `upkeep/repair.rs` | Replacing forged fences and floors. |
 //! | Formats | `fence.rs`, `fence/past.rs` | The fence's ref and message; what it says about its earlier versions. |
 //! | | `settings.rs` | The hook's rules and trust, and their ref. |

@@ -26,7 +26,7 @@ pub(crate) struct PruneArgs {
     prefix: Option<String>,
     /// Remove a fence that was unused for this long, such as 30d. The time must exceed the longest
     /// delay after which your job queue may retry a job.
-    #[arg(long, visible_alias = "older-than", value_name = "DURATION", value_parser = positive)]
+    #[arg(long, value_name = "DURATION", value_parser = positive)]
     #[arg(required_unless_present = "intents_only")]
     after: Option<Duration>,
     /// Keep every fence, and only drop expired intents. Without --prefix, this covers all scopes.
@@ -73,7 +73,7 @@ impl PruneArgs {
         };
         let malformed =
             || CliError::local("the cluster's answer is malformed", "check the endpoints");
-        // The prune raises the floor only over epochs older than this time. Read the time before
+        // The prune raises the floor only over epochs from before this time. Read the time before
         // listing the held scopes, so that a grant made after the listing has an epoch above the floor.
         let now_s = epoch_os::clock::unix_ms() / 1_000;
         let chain = SuppliedChain::fetch(&client, 0).await.map_err(unknown)?;

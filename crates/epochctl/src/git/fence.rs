@@ -23,10 +23,9 @@ const NOTICE_SUFFIX: &str = "-notice";
 /// The last line of a probe's message. A probe is pushed as the first version of a fence ref, to
 /// test that the server accepts the ref, and holds no fence.
 const NO_FENCE: &str = "no fence yet";
-/// The prefix of the line with the [`VersionDates`]. Programs that use fence format 3 read only a
-/// message's last line.
+/// The prefix of the line with the [`VersionDates`].
 const DATES: &str = "dates ";
-/// The start of a line that follows the message in a tag. Pushers from before 0.3.0 cannot extend a
+/// The start of a line that follows the message in a tag. Pushers of 0.2.0 cannot extend a
 /// tag. They parse this line as the fence, and their error quotes its unknown field.
 const FOR_OLD_PUSHERS: &str = "{\"this fence needs epochctl ";
 
@@ -77,8 +76,8 @@ pub(crate) struct FenceVersion {
     /// A random id that makes each version unique. This matters because git skips the
     /// `--force-with-lease` check if the ref already has the pushed value.
     id: Uuid,
-    /// The pusher's clock when it decided, so that the hook can repeat the decision. A pusher that
-    /// uses fence format 3 does not record this time.
+    /// The pusher's clock when it decided, so that the hook can repeat the decision. A fence that was
+    /// stored in format 3 may lack this time.
     #[serde(skip)]
     pub(crate) decided_s: Option<u64>,
 }

@@ -10,7 +10,7 @@ mod error;
 
 use epoch_core::{Certificate, Refusal, SignedBundle};
 use epoch_guard::HAS_PLANTED_BUGS;
-use epoch_guard::document::{Action, FenceDocument, IntentDates, Retention};
+use epoch_guard::document::{Action, FenceDocument, Retention};
 use epoch_guard::proc_receive::{Push, RefUpdate};
 use epoch_lab::planted::Bug;
 
@@ -93,13 +93,15 @@ pub(crate) async fn check(push: &Push, on_remark: fn(Remark)) -> Result<(), Hook
     if existing.is_some() {
         return Err(unfenced(Fault::FenceExists));
     }
-    match follows_from(
-        &certificate,
-        &retention,
-        before,
-        &after,
-        !protected.is_empty(),
-    )? {
+    let pushed = FenceVersion::parse(scope, &after.message)?;
+    if pushed.decided_s.is_none() {
+        return Err(unfenced(Fault::Undated));
+    }
+    let moves_protected = !protected.is_empty();
+    let follows = follows_from(&certificate, &retention, before, &pushed, moves_protected)?;
+    // Check only the start of the subject, because the rest depends on the pusher's version.
+    let subject = format!("epoch {},", certificate.epoch());
+    match follows && after.message.starts_with(&subject) {
         true => Ok(()),
         false => Err(unfenced(Fault::WrongVersion)),
     }
@@ -112,7 +114,7 @@ fn is_successor(before: Option<&Record>, after: &Record) -> bool {
             let expected = before.map(FencePast::including).unwrap_or_default();
             FencePast::stated_in(&after.message).agrees_with(&expected)
         }
-        // Pushers from before 0.3.0 keep working until the owner converts their fence.
+        // Pushers of 0.2.0 keep working until the owner converts their fence.
         (None, Form::Commit) => after.parents.is_empty(),
         (Some(before), Form::Commit) => {
             before.form == Form::Commit && after.parents == [before.id.as_str()]
@@ -121,13 +123,13 @@ fn is_successor(before: Option<&Record>, after: &Record) -> bool {
     }
 }
 
-/// Repeats the pusher's decision. Returns true if `after` is the result of that decision, or only
+/// Repeats the pusher's decision. Returns true if `pushed` is the result of that decision, or only
 /// retracts the holder's latest intent. Fails if the fence refuses the certificate.
 fn follows_from(
     certificate: &Certificate,
     retention: &Retention,
     before: Option<Record>,
-    after: &Record,
+    pushed: &FenceVersion,
     moves_protected: bool,
 ) -> Result<bool, HookError> {
     let scope = certificate.scope();
@@ -135,19 +137,11 @@ fn follows_from(
     let current = before.map_or(Ok(None), |record| {
         FenceVersion::state(scope, &record.message)
     })?;
-    let pushed = FenceVersion::parse(scope, &after.message)?;
     let is_fence_only = !moves_protected && pushed.refs.is_empty();
     let retracted = current
         .as_ref()
         .and_then(|state| state.retracted(certificate));
-    let is_pushed = |mut state: FenceDocument| {
-        // A pusher that uses fence format 3 drops the intents' dates. That is allowed, because it
-        // only makes the intents expire later.
-        if pushed.decided_s.is_none() {
-            state.set_intent_dates(&IntentDates::new());
-        }
-        state == pushed.state
-    };
+    let is_pushed = |state: FenceDocument| state == pushed.state;
     let is_retraction = is_fence_only && retracted.is_some_and(is_pushed);
     let action = match is_fence_only {
         // Allow another cluster's fence to be replaced: the pin has already determined which
@@ -170,11 +164,7 @@ fn follows_from(
     let is_expected = !decided.answer?.replayed
         && decided.writes != pushed.refs.is_empty()
         && decided.next.is_some_and(is_pushed);
-    // Check only the start of the subject, because the rest depends on the pusher's version.
-    let is_honest = after
-        .message
-        .starts_with(&format!("epoch {},", certificate.epoch()));
-    Ok((is_expected || is_retraction) && is_honest)
+    Ok(is_expected || is_retraction)
 }
 
 /// Adopts the pusher's bundles if they chain back to the pin, and verifies its certificate.

@@ -25,8 +25,7 @@ use crate::git::settings::{GUARD_REF, HookSettings, PINS_SETTING, listed_pins};
 const ROUTES: &str = "receive.procreceiverefs";
 /// The prefixes of the refs that git passes to the hook. The hook must get all refs: if it refuses
 /// a push that is not atomic, git still moves the refs that it did not pass to the hook. The first
-/// two prefixes are listed for older versions, which set only those two, and recognise an installed
-/// guard by the first.
+/// prefix marks a guarded repository. One that an early release has guarded lists only the first two.
 const ROUTED: [&str; 3] = ["refs/x-epoch", "refs/heads", "refs"];
 const SCRIPT_HEAD: &str = "#!/bin/sh\n# Written by `epochctl guard git`.\n";
 

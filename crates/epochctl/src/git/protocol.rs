@@ -9,7 +9,7 @@ pub(crate) const BUNDLE: &str = "epoch-bundle=";
 pub(crate) const STATEMENT: &str = "epoch-statement=";
 /// The prefix of the line with a refusal.
 const REFUSED: &str = "epoch guard error: ";
-/// Part of the refusal with which a hook from before 0.3.0 answers a tag. No later hook prints it.
+/// Part of the refusal with which a hook of 0.2.0 answers a tag. No later hook prints it.
 pub(crate) const EXPECTS_COMMIT: &str = "does not add one commit to that scope's fence";
 
 /// A holder, with all that a server needs to verify its certificate.

@@ -255,7 +255,7 @@ impl<'a> FencedPush<'a> {
     /// `--force-with-lease` makes the push fail.
     async fn likely_fence(&self) -> Result<RemoteFence, PushError> {
         let seen = self.remote.last_seen().await.unwrap_or_default();
-        // Add the cached fence to this clone's `FenceMemory` first. An older epochctl may have
+        // Add the cached fence to this clone's `FenceMemory` first. An earlier release may have
         // cached the fence without recording it there, and the fetch may delete the cached ref.
         self.memory().record_remote(&seen);
         let is_own =
@@ -292,7 +292,7 @@ impl<'a> FencedPush<'a> {
     }
 
     /// Fetches the fence and the floor. A server does not list its refs atomically, so the floor
-    /// may be older than the fence. A scope's first write depends on the floor. For that write, the
+    /// may be staler than the fence. A scope's first write depends on the floor. For that write, the
     /// fetch is repeated until it returns a version that was already `known` before the fetch
     /// began.
     async fn fetch_after(&self, mut known: Option<String>) -> Result<RemoteFence, PushError> {

@@ -65,7 +65,7 @@ pub(crate) async fn write_tag(git: &Git, message: &str) -> Result<String, Reposi
     git.text(&["mktag"], &tag).await
 }
 
-/// Writes a record that earlier versions can read and extend, and returns its id. Call this only in
+/// Writes a record that version 0.2.0 can read and extend, and returns its id. Call this only in
 /// the server's repository, where a ref can change without a push.
 pub(crate) async fn write_commit(
     server: &Git,

@@ -112,7 +112,7 @@ impl Git {
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("git");
         // Force English, because git's messages are matched. Ignore refs/replace, which could make
-        // a fence read as an older one.
+        // a fence read as an earlier one.
         command
             .env("LANGUAGE", "en")
             .env("GIT_NO_REPLACE_OBJECTS", "1");

@@ -14,7 +14,7 @@ use crate::git::repository::Git;
 
 pub(crate) const GUARD_REF: &str = "refs/x-epoch/guard";
 /// The repository's setting that lists the dropped pins, the pin in use, and the next ones. The list
-/// is not in [`GUARD_REF`], because older pushers refuse settings that they do not know.
+/// is not in [`GUARD_REF`], because pushers of 0.2.0 refuse settings that they do not know.
 pub(crate) const PINS_SETTING: &str = "epoch.pins";
 
 /// Which branches the hook protects, and whose certificates it accepts.

@@ -37,7 +37,7 @@ impl FencePast {
         for line in message.lines().skip(1) {
             if let Some(rest) = line.strip_prefix("after ") {
                 let (id, subject) = rest.split_once(' ').unwrap_or((rest, ""));
-                past.add_older(id, subject);
+                past.add_earlier(id, subject);
             } else if let Some(rest) = line.strip_prefix(DETAILS)
                 && let Some((revision, json)) = rest.split_once(' ')
                 && let Ok(revision) = revision.parse()
@@ -53,17 +53,17 @@ impl FencePast {
     /// Returns the past of the version that follows `record`.
     pub(crate) fn including(record: &Record) -> Self {
         let mut past = Self::stated_in(&record.message);
-        let older = std::mem::take(&mut past.versions);
+        let earlier = std::mem::take(&mut past.versions);
         let subject = record.message.lines().next().unwrap_or_default();
-        past.add_older(&record.id, subject);
-        for (id, subject) in older {
-            past.add_older(&id, &subject);
+        past.add_earlier(&record.id, subject);
+        for (id, subject) in earlier {
+            past.add_earlier(&id, &subject);
         }
         past
     }
 
     /// Adds a version to the end of the list, if there is room.
-    pub(crate) fn add_older(&mut self, id: &str, subject: &str) {
+    pub(crate) fn add_earlier(&mut self, id: &str, subject: &str) {
         if !self.is_full() {
             let subject = subject.chars().take(SUBJECT_CHARS_MAX).collect();
             self.versions.push((id.to_owned(), subject));

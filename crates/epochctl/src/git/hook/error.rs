@@ -36,11 +36,13 @@ pub(crate) enum Fault {
     NotAtomic,
     #[error("does not add one version to that scope's fence")]
     NoNextVersion,
-    #[error(
-        "has a fence that does not follow from its certificate, or comes from an outdated \
-         epochctl"
-    )]
+    #[error("has a fence that does not follow from its certificate")]
     WrongVersion,
+    #[error(
+        "has a fence without dates; push with epochctl 0.2.0 or later (upgrade step \"Stop a \
+         cluster older than 0.2.0\" in the changelog of 0.3.0)"
+    )]
+    Undated,
     #[error("creates a fence that another push has created meanwhile")]
     FenceExists,
 }

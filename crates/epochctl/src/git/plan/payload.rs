@@ -1,7 +1,7 @@
 //! Defines when two pushes count as the same action.
 //!
-//! Invariant: the payload's text never changes, or stored intents would no longer replay, and older
-//! pushers would not replay new ones. Everything else that affects what a push does is in its
+//! Invariant: the payload's text never changes, or stored intents would no longer replay, and
+//! pushers of 0.2.0 would not replay new ones. Everything else that affects what a push does is in its
 //! [`PushDetails`].
 
 use std::collections::BTreeSet;

@@ -72,7 +72,7 @@ impl FenceRepository {
         ];
         for line in history(&options).await?.lines() {
             let (id, subject) = line.split_once(' ').unwrap_or((line, ""));
-            past.add_older(id, subject);
+            past.add_earlier(id, subject);
         }
         let Some(oldest) = found.version.state.intent_revisions().min() else {
             return Ok(past);

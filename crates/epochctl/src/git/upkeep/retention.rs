@@ -40,7 +40,7 @@ impl FenceRepository {
             let mut retention = self.retention_in(&refs).await?;
             change(&mut retention);
             let message = retention::message(&retention);
-            // Pushers of all versions read both forms. A hook from before 0.3.0 would take a tag
+            // Pushers of all versions read both forms. A hook of 0.2.0 would take a tag
             // for a missing ref, and ignore the floors. But a server with a hook takes no such push.
             let id = match self.remote {
                 Some(_) => write_tag(&self.git, &message).await?,

@@ -1,6 +1,8 @@
 //! Makes pushes with plain git and a hand-made fence. Only the server's hook can refuse such
 //! a push.
 
+use std::time::UNIX_EPOCH;
+
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -78,12 +80,16 @@ pub(super) const WAYS: &[(&str, &str, Spoil)] = &[
     ("forgotten intents", WRONG_FENCE, |push, _| {
         push.state["intents"] = json!([]);
     }),
+    ("a fence without dates", "0.2.0 or later", |push, _| {
+        push.dates.clear();
+    }),
     ("another scope's certificate", OTHER_SCOPE, |push, other| {
         push.certificate = other.certificate;
     }),
     ("a push of another scope", OTHER_SCOPE, |push, other| {
         (push.certificate, push.fence_ref) = (other.certificate, other.fence_ref);
         (push.past, push.state, push.subject) = (other.past, other.state, other.subject);
+        push.dates = other.dates;
     }),
     ("a barrier of another scope", NOT_NEXT, |push, other| {
         (push.certificate, push.refspecs) = (other.certificate, Vec::new());
@@ -105,6 +111,8 @@ pub(super) struct HandMadePush<'a> {
     /// The ids of the earlier versions, the newest first.
     past: Vec<String>,
     subject: String,
+    /// The line with the time of the decision, and the dates of the intents.
+    dates: String,
     state: Value,
 }
 
@@ -129,6 +137,13 @@ impl<'a> HandMadePush<'a> {
         let before = latest.map_or(json!({"revision": 0, "intents": []}), |it| {
             it["state"].clone()
         });
+        let message = match past.first() {
+            Some(id) => remote.server.bare().git(["cat-file", "-p", id]).await?,
+            None => String::new(),
+        };
+        let dates = message.lines().find_map(|line| line.strip_prefix("dates "));
+        let mut dates: Value = serde_json::from_str(dates.unwrap_or("[0, {}]"))?;
+        dates[0] = UNIX_EPOCH.elapsed()?.as_secs().into();
         // A command-line argument cannot contain a NUL.
         let certificate = request.certificate.as_ref().map(|it| it.replace('\0', " "));
         let claims = certificate
@@ -164,6 +179,7 @@ impl<'a> HandMadePush<'a> {
             is_commit: false,
             past,
             subject: format!("epoch {}, by hand", fence["epoch"]),
+            dates: format!("dates {dates}\n"),
             state,
             remote,
         })
@@ -188,7 +204,8 @@ impl<'a> HandMadePush<'a> {
         if let Some(name) = &self.fence_ref {
             let json = json!({"state": self.state, "refs": self.refspecs, "id": Uuid::new_v4()});
             let past = self.past.iter().map(|id| format!("after {id} -\n"));
-            let message = format!("{}\n\n{}{json}", self.subject, past.collect::<String>());
+            let past: String = past.collect();
+            let message = format!("{}\n\n{past}{}{json}", self.subject, self.dates);
             let id = match self.is_commit {
                 true => commit(server.bare(), &message).await?,
                 false => server.bare().tag(&message).await?,
