@@ -33,29 +33,24 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
 pub use self::intents::IntentDates;
-use self::intents::{IntentClock, OlderIntents, StoredIntent};
+use self::intents::{DisplacedIntents, IntentClock, StoredIntent};
 pub use self::prune::{KeptFor, Prune, PruneCandidate, PruneVerdict, Pruned};
 pub use self::retention::{IntentLifetime, IntentLifetimeError, PrunedFloor, Retention};
 pub use crate::repair::FenceHeight;
 
-/// The first format that has fence documents. A document whose field `older_intents` is empty is
-/// still stored in exactly this format.
+/// The format of a document without displaced intents. Git's hook repeats a pusher's decision, and
+/// compares the whole document, so all releases must choose the same format.
 const FORMAT: u32 = 3;
-/// The format of a document whose field `older_intents` is not empty. Programs that write format 3
-/// would drop those intents, so they must not be able to read such a document.
-const FORMAT_WITH_OLDER_INTENTS: u32 = 4;
-/// How many intents a document of format 3 has room for.
-pub const INTENTS_MAX: usize = 256;
+/// The format of a document with displaced intents.
+const FORMAT_WITH_DISPLACED_INTENTS: u32 = 4;
+/// How many intents the list of latest intents has room for.
+const INTENTS_MAX: usize = 256;
 /// The most intents in one document. This allows one intent for each object of a scope that is
 /// full. Every write stores all of the intents again.
 const ALL_INTENTS_MAX: usize = 100_000;
 /// From this try on, a caller that needs to raise the fence raises the notice first. The notice is
 /// a second document, which tells replaced writers to stop.
 pub const NOTICE_TRY: u64 = 3;
-
-/// The former name of [`NOTICE_TRY`].
-#[deprecated = "renamed to `NOTICE_TRY`"]
-pub const NOTICE_ATTEMPT: u64 = NOTICE_TRY;
 /// A writer reads the notice only once in this many writes, because each read costs a request.
 const NOTICE_EVERY: u64 = 8;
 /// The most characters of a scope that its stored name shows.
@@ -112,8 +107,12 @@ pub struct FenceDocument {
     pub revision: u64,
     /// The latest intents, oldest first.
     intents: Vec<StoredIntent>,
-    #[serde(default, skip_serializing_if = "OlderIntents::is_empty")]
-    older_intents: OlderIntents,
+    #[serde(
+        rename = "older_intents",
+        default,
+        skip_serializing_if = "DisplacedIntents::is_empty"
+    )]
+    displaced_intents: DisplacedIntents,
     #[serde(skip)]
     dates: IntentDates,
 }
@@ -144,10 +143,10 @@ const NO_FENCE: StoredFence = StoredFence {
 
 fn known_format<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
     match u32::deserialize(from)? {
-        known @ (FORMAT | FORMAT_WITH_OLDER_INTENTS) => Ok(known),
+        known @ (FORMAT | FORMAT_WITH_DISPLACED_INTENTS) => Ok(known),
         found => Err(D::Error::custom(format!(
             "it has format {found}, and this version reads only formats {FORMAT} and \
-             {FORMAT_WITH_OLDER_INTENTS}"
+             {FORMAT_WITH_DISPLACED_INTENTS}"
         ))),
     }
 }
@@ -157,7 +156,7 @@ fn known_format<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
 /// # Errors
 /// Fails if the JSON is damaged, or has a later format.
 pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
-    serde_json::from_slice(epoch_core::without_bom(bytes))
+    serde_json::from_str(&epoch_core::decode_text(bytes).map_err(serde_json::Error::custom)?)
 }
 
 /// An operation that a caller requests on a scope.
@@ -414,8 +413,8 @@ impl FenceDocument {
             intents: current
                 .map(|document| document.intents.clone())
                 .unwrap_or_default(),
-            older_intents: current
-                .map(|current| current.older_intents.clone())
+            displaced_intents: current
+                .map(|current| current.displaced_intents.clone())
                 .unwrap_or_default(),
             dates: current
                 .map(|current| current.dates.clone())
@@ -433,8 +432,7 @@ impl FenceDocument {
         is_ahead.then(|| Self::raised(Some(self), fresh))
     }
 
-    /// Returns a document that represents "no fence". A program of format 3 reads it as a fence
-    /// below every certificate.
+    /// Returns a document that represents "no fence". Its fence is below every certificate.
     pub(crate) fn placeholder(scope: &Scope, cluster: ClusterId) -> Self {
         Self {
             format: FORMAT,
@@ -443,7 +441,7 @@ impl FenceDocument {
             fence: NO_FENCE,
             revision: 0,
             intents: Vec::new(),
-            older_intents: OlderIntents::default(),
+            displaced_intents: DisplacedIntents::default(),
             dates: IntentDates::new(),
         }
     }

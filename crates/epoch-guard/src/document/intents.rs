@@ -1,8 +1,8 @@
 //! The intents that a document keeps, and their lifetime.
 //!
 //! A lookup skips an expired intent. But an expired intent stays in the list of latest intents
-//! until it is displaced, repeated or pruned, because a git hook of format 3 refuses a write that
-//! drops it earlier.
+//! until it is displaced, repeated or pruned, because git's hook and the pushers of other releases
+//! must arrive at the same document.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use epoch_core::{Certificate, Intent, IntentId, IntentRecord, PayloadDigest};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ALL_INTENTS_MAX, Denied, FORMAT, FORMAT_WITH_OLDER_INTENTS, FenceDocument, INTENTS_MAX,
+    ALL_INTENTS_MAX, Denied, FORMAT, FORMAT_WITH_DISPLACED_INTENTS, FenceDocument, INTENTS_MAX,
     Retention,
 };
 
 /// Maps the revision of each of the latest intents to the time at which that intent took effect, in
 /// seconds since 1970.
 ///
-/// Format 3 has no field for these dates, so a guard stores them beside the document's JSON. An
+/// The stored document has no field for these dates, so a guard stores them beside the document's JSON. An
 /// intent without a date is live, and is dated when the document's next version is stored.
 pub type IntentDates = BTreeMap<u64, u64>;
 
@@ -65,10 +65,10 @@ pub(super) struct StoredIntent {
 /// An intent that was displaced from the list of latest intents. The fields are the hash of its id,
 /// its payload's digest, its revision, and its date in seconds since 1970.
 ///
-/// Every write stores all older intents again, so each is a JSON array of under 150 bytes, whatever
+/// Every write stores all displaced intents again, so each is a JSON array of under 150 bytes, whatever
 /// its id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct OlderIntent(
+struct DisplacedIntent(
     #[serde(with = "hex")] [u8; 16],
     #[serde(with = "hex")] [u8; 32],
     u64,
@@ -78,15 +78,16 @@ struct OlderIntent(
 /// The intents that have not expired, but no longer fit into the list of latest intents.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct OlderIntents(Vec<OlderIntent>);
+pub(super) struct DisplacedIntents(Vec<DisplacedIntent>);
 
-impl OlderIntents {
+impl DisplacedIntents {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     fn drop_before(&mut self, oldest_s: u64) {
-        self.0.retain(|&OlderIntent(.., date_s)| date_s >= oldest_s);
+        self.0
+            .retain(|&DisplacedIntent(.., date_s)| date_s >= oldest_s);
     }
 }
 
@@ -114,20 +115,20 @@ impl FenceDocument {
 
     /// Returns the revision of each stored intent, also of those that have expired.
     pub fn intent_revisions(&self) -> impl Iterator<Item = u64> {
-        let older = self.older_intents.0.iter();
+        let displaced = self.displaced_intents.0.iter();
         let latest = self.intents.iter().map(|intent| intent.revision);
-        older
-            .map(|&OlderIntent(_, _, revision, _)| revision)
+        displaced
+            .map(|&DisplacedIntent(_, _, revision, _)| revision)
             .chain(latest)
     }
 
     pub(super) fn intent_count(&self) -> usize {
-        self.intents.len() + self.older_intents.0.len()
+        self.intents.len() + self.displaced_intents.0.len()
     }
 
     /// Whether a write would find, displace or drop an intent.
     pub(super) fn needs_intent_age(&self, intent: Option<&Intent>) -> bool {
-        !self.older_intents.is_empty()
+        !self.displaced_intents.is_empty()
             || intent.is_some_and(|intent| {
                 self.intents.len() >= INTENTS_MAX || self.recorded(&intent.id).is_some()
             })
@@ -139,7 +140,7 @@ impl FenceDocument {
         intent: Option<&Intent>,
         clock: IntentClock,
     ) -> Result<u64, Denied> {
-        self.older_intents.drop_before(clock.oldest_live_s);
+        self.displaced_intents.drop_before(clock.oldest_live_s);
         if intent.is_some() && self.intent_count() >= ALL_INTENTS_MAX {
             return Err(Denied::TooManyIntents);
         }
@@ -166,9 +167,12 @@ impl FenceDocument {
         {
             let date_s = self.dates.remove(&revision).unwrap_or(clock.date_s);
             if date_s >= clock.oldest_live_s {
-                self.older_intents
-                    .0
-                    .push(OlderIntent(hash(&id), payload, revision, date_s));
+                self.displaced_intents.0.push(DisplacedIntent(
+                    hash(&id),
+                    payload,
+                    revision,
+                    date_s,
+                ));
             }
         }
         self.choose_format();
@@ -177,7 +181,7 @@ impl FenceDocument {
 
     /// Drops the intents that are dated before `oldest_s`. All intents must have dates.
     pub(super) fn drop_intents_before(&mut self, oldest_s: u64) {
-        self.older_intents.drop_before(oldest_s);
+        self.displaced_intents.drop_before(oldest_s);
         self.dates.retain(|_, date_s| *date_s >= oldest_s);
         self.intents
             .retain(|intent| self.dates.contains_key(&intent.revision));
@@ -185,15 +189,15 @@ impl FenceDocument {
     }
 
     fn choose_format(&mut self) {
-        self.format = match self.older_intents.is_empty() {
+        self.format = match self.displaced_intents.is_empty() {
             true => FORMAT,
-            false => FORMAT_WITH_OLDER_INTENTS,
+            false => FORMAT_WITH_DISPLACED_INTENTS,
         };
     }
 
-    /// Returns how many bytes the older intents take in the stored document.
-    pub(crate) fn older_intents_bytes(&self) -> usize {
-        serde_json::to_vec(&self.older_intents).map_or(0, |json| json.len())
+    /// Returns how many bytes the displaced intents take in the stored document.
+    pub(crate) fn displaced_intents_bytes(&self) -> usize {
+        serde_json::to_vec(&self.displaced_intents).map_or(0, |json| json.len())
     }
 
     /// Returns the record of an intent that took effect, even if the intent has expired. The record
@@ -211,16 +215,16 @@ impl FenceDocument {
             .find(|intent| intent.id == *id)
             .map(|found| {
                 let date_s = self.dates.get(&found.revision).copied().unwrap_or(u64::MAX);
-                OlderIntent(wanted, found.payload, found.revision, date_s)
+                DisplacedIntent(wanted, found.payload, found.revision, date_s)
             });
-        let older = || {
-            self.older_intents
+        let displaced = || {
+            self.displaced_intents
                 .0
                 .iter()
                 .copied()
-                .find(|OlderIntent(id, ..)| *id == wanted)
+                .find(|DisplacedIntent(id, ..)| *id == wanted)
         };
-        let OlderIntent(_, payload, revision, date_s) = latest.or_else(older)?;
+        let DisplacedIntent(_, payload, revision, date_s) = latest.or_else(displaced)?;
         (date_s >= oldest_s).then(|| IntentRecord {
             payload: PayloadDigest(payload),
             outcome: Vec::new(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use epoch_core::{Certificate, ClusterId, Scope};
 use serde::{Deserialize, Serialize};
 
-use super::{Denied, FORMAT_WITH_OLDER_INTENTS, known_format};
+use super::{Denied, FORMAT_WITH_DISPLACED_INTENTS, known_format};
 use crate::repair::{Ahead, FenceHeight, Scan};
 
 const DAY_S: u64 = 86_400;
@@ -75,7 +75,7 @@ pub struct Retention {
 impl Default for Retention {
     fn default() -> Self {
         Self {
-            format: FORMAT_WITH_OLDER_INTENTS,
+            format: FORMAT_WITH_DISPLACED_INTENTS,
             intent_age_s: None,
             floors: Vec::new(),
         }

@@ -15,7 +15,7 @@ use object_store::{
 
 use super::bucket_error::{summary, whole_text};
 use super::content::Content;
-use super::error::{ALLOW_IN_BUCKET, ObjectError, ObjectResult};
+use super::error::{ObjectError, ObjectResult};
 use super::pointer::POINTER_BYTES_MAX;
 use super::store::{Children, ListedFile, Store, Versioned};
 use super::transport::DELETE_IF_MATCH;
@@ -29,6 +29,7 @@ const PARTS_MAX: u64 = 10_000;
 const PARTS_IN_FLIGHT: usize = 4;
 /// The time-out of a request that transfers no content. It includes the request's retries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const ACCESS_DENIED: &str = "AccessDenied";
 /// Errors that a retry cannot fix, each with advice. They are matched by text, because the
 /// library's types for them are private.
 const FINAL_ERRORS: [(&str, &str); 12] = [
@@ -40,7 +41,10 @@ const FINAL_ERRORS: [(&str, &str); 12] = [
         "SignatureDoesNotMatch",
         "check the secret key, and that a proxy keeps the Host header",
     ),
-    ("AccessDenied", ALLOW_IN_BUCKET),
+    (
+        ACCESS_DENIED,
+        "allow s3:GetObject, s3:PutObject and s3:ListBucket, and for a sweep s3:DeleteObject",
+    ),
     ("NoSuchBucket", "check the bucket's name, or create it"),
     ("Object Lock", "set AWS_CHECKSUM_ALGORITHM=sha256"),
     ("redirect without LOCATION", "set AWS_REGION"),
@@ -85,6 +89,9 @@ impl Bucket {
             summary(&error).as_ref().unwrap_or(&whole)
         );
         match (FINAL_ERRORS.iter().find(is_known), error) {
+            (Some(&(ACCESS_DENIED, next_step)), _) => {
+                ObjectError::Forbidden(format!("{message}; {next_step}"))
+            }
             (Some((_, next_step)), _) => ObjectError::Store(format!("{message}; {next_step}")),
             (None, Error::Generic { .. }) => ObjectError::Unavailable(message),
             (None, _) => {

@@ -204,7 +204,7 @@ impl ReadPointer {
         };
         let bytes = Listing::new(state.clone(), writes, objects).to_bytes()?;
         let fits = |len: usize| len as u64 + RESERVE_BYTES <= LISTING_BYTES_MAX;
-        let has_room = fits(bytes.len()) || fits(bytes.len() - state.older_intents_bytes());
+        let has_room = fits(bytes.len()) || fits(bytes.len() - state.displaced_intents_bytes());
         if matches!(edit, Some(Edit::Put(..))) && !has_room {
             return Err(ObjectError::Full);
         }

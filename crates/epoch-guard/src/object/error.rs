@@ -10,13 +10,6 @@ use crate::document::Denied;
 
 pub(super) type ObjectResult<T> = Result<T, ObjectError>;
 
-/// The message of an [`ObjectError::Store`] ends with this advice if, and only if, the caller lacks
-/// a permission. That case has no variant of its own, because callers that match on `Store` would
-/// miss such a variant.
-pub(super) const ALLOW_IN_BUCKET: &str =
-    "allow s3:GetObject, s3:PutObject and s3:ListBucket, and for a sweep s3:DeleteObject";
-pub(super) const ALLOW_IN_FOLDER: &str = "check its permissions and how it is mounted";
-
 /// Why an operation failed. Each message ends with the next step.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -63,7 +56,10 @@ pub enum ObjectError {
     /// The caller's content could not be read. Nothing was changed.
     #[error("cannot read the content: {0}; nothing was changed; check its source")]
     Content(std::io::Error),
-    /// The store failed in a way that a retry cannot fix.
+    /// The store denies the caller a right, as with read-only keys or a read-only mount.
+    #[error("{0}")]
+    Forbidden(String),
+    /// The store failed in another way that a retry cannot fix.
     #[error("{0}")]
     Store(String),
     /// The store did not answer, or is overloaded.
@@ -132,13 +128,10 @@ impl ObjectError {
         matches!(self, Self::Unavailable(_) | Self::Unknown(_))
     }
 
-    /// Whether the store denies the caller a right, as with read-only keys or a read-only mount.
+    /// Whether this is [`Forbidden`](Self::Forbidden).
     #[must_use]
     pub fn is_forbidden(&self) -> bool {
-        let Self::Store(message) = self else {
-            return false;
-        };
-        message.ends_with(ALLOW_IN_BUCKET) || message.ends_with(ALLOW_IN_FOLDER)
+        matches!(self, Self::Forbidden(_))
     }
 
     pub(super) fn damaged(path: &str, detail: impl ToString) -> Self {

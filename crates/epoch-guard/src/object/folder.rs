@@ -13,7 +13,7 @@ use object_store::UpdateVersion;
 use uuid::Uuid;
 
 use super::content::Content;
-use super::error::{ALLOW_IN_FOLDER, ObjectError, ObjectResult};
+use super::error::{ObjectError, ObjectResult};
 use super::pointer::POINTER_BYTES_MAX;
 use super::store::{Children, ListedFile, Store, Versioned};
 
@@ -49,14 +49,17 @@ impl Folder {
         async move {
             let result = task.await.unwrap_or_else(|error| Err(error.into()));
             result.map_err(|error| {
-                let next_step = match error.kind() {
-                    ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => ALLOW_IN_FOLDER,
-                    _ => "check its permissions and the free space",
-                };
-                ObjectError::Store(format!(
-                    "{}: {error}; {next_step}",
-                    self.0.join(path).display()
-                ))
+                let cause = format!("{}: {error}", self.0.join(path).display());
+                match error.kind() {
+                    ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
+                        ObjectError::Forbidden(format!(
+                            "{cause}; check its permissions and how it is mounted"
+                        ))
+                    }
+                    _ => ObjectError::Store(format!(
+                        "{cause}; check its permissions and the free space"
+                    )),
+                }
             })
         }
     }

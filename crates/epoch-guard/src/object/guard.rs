@@ -40,9 +40,9 @@ const PROBE_LIFETIME: Duration = Duration::from_secs(600);
 ///
 /// A read takes a [`Reader`]. With a grant's certificate, it raises the fence first.
 ///
-/// Every method can fail with [`ObjectError::Store`], [`ObjectError::Unavailable`] or
-/// [`ObjectError::Damaged`]. A method that takes a certificate can also be
-/// [denied](ObjectError::Denied), or end with an [unknown outcome](ObjectError::Unknown).
+/// Every method can fail with [`ObjectError::Store`], [`ObjectError::Forbidden`],
+/// [`ObjectError::Unavailable`] or [`ObjectError::Damaged`]. A method that takes a certificate can
+/// also be [denied](ObjectError::Denied), or end with an [unknown outcome](ObjectError::Unknown).
 #[derive(Debug)]
 pub struct ObjectGuard {
     location: Location,

@@ -185,7 +185,7 @@ fn bucket(rest: &str, options: Vec<(String, String)>) -> Result<Bucket, Location
             source,
         };
         let pem = std::fs::read(file).map_err(unreadable)?;
-        connector.roots_pem = epoch_core::without_bom(&pem).to_vec();
+        connector.roots_pem = epoch_core::decode_text_lossy(&pem).as_bytes().to_vec();
         let roots = Certificate::from_pem_bundle(&connector.roots_pem);
         let roots = roots.map_err(|error| unreadable(io::Error::other(error)))?;
         client = roots

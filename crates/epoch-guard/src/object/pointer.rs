@@ -17,8 +17,7 @@ use crate::document::{self, FenceDocument, stored_name};
 
 /// The pointer, within a scope's folder.
 pub(super) const POINTER: &str = "pointer.json";
-/// Older programs, which write format 3, store this text instead of a
-/// [placeholder](Listing::placeholder).
+/// Early releases stored this text instead of a [placeholder](Listing::placeholder).
 const EMPTY_POINTER: &str = "{}";
 /// The scope's [notice](crate::document), as a pointer without objects.
 pub(super) const NOTICE: &str = "notice/fence.json";
@@ -33,7 +32,7 @@ pub(super) const PROBE: &str = "probe";
 /// The largest listing, which has room for about 100,000 objects. Every write reads and stores the
 /// whole pointer.
 pub(super) const LISTING_BYTES_MAX: u64 = 32 << 20;
-/// The largest pointer. It has extra room for the document's `older_intents`, so that they never
+/// The largest pointer. It has extra room for the document's `displaced_intents`, so that they never
 /// take the space that an object or a barrier needs.
 pub(super) const POINTER_BYTES_MAX: u64 = LISTING_BYTES_MAX + (16 << 20);
 /// The longest key, which is the same as in S3.

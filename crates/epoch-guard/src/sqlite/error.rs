@@ -133,7 +133,7 @@ pub enum WriteError<E: Error + 'static> {
     /// The guard refused or failed.
     #[error(transparent)]
     Guard(#[from] GuardError),
-    /// The business write failed. Everything was rolled back, the fence included. To keep older
+    /// The business write failed. Everything was rolled back, the fence included. To keep earlier
     /// holders out anyway, call [`SqliteGuard::advance`](super::SqliteGuard::advance).
     #[error("the business write failed; everything was rolled back, the fence included")]
     Business(#[source] E),

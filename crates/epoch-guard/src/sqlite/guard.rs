@@ -235,7 +235,7 @@ impl SqliteGuard {
     }
 
     /// Performs a barrier, which raises the scope's fence to the certificate without a write, and
-    /// so shuts out older holders. A certificate without a holder is accepted too. The receipt
+    /// so shuts out earlier holders. A certificate without a holder is accepted too. The receipt
     /// names the database's path as its resource.
     ///
     /// # Errors

@@ -7,7 +7,6 @@
 //! open the file can change all of it. The fence is rolled back with the database, by a restore
 //! from backup or by a power cut with `PRAGMA synchronous` below `FULL`.
 
-mod barrier;
 mod business;
 mod cluster;
 mod error;
@@ -29,7 +28,6 @@ mod statement;
 #[cfg(test)]
 mod tests;
 
-pub use barrier::SqliteBarrier;
 pub use error::{GuardError, WriteError};
 pub use guard::SqliteGuard;
 #[cfg(feature = "ledger")]

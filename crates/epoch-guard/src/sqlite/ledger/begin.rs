@@ -178,8 +178,8 @@ impl LedgerBatch<'_> {
 
     /// Looks for an open call that the entry must not overtake or repeat. One blocks it if:
     ///
-    /// - `is_older`: the open call belongs to another grant. This entry has passed the fence, so
-    ///   that grant is older.
+    /// - `is_earlier`: the open call belongs to another grant. This entry has passed the fence, so
+    ///   that grant is earlier.
     /// - `is_same`: it has the same intent id. The same request under another id counts if the open
     ///   call is in doubt, because callers invent new ids for their retries. If the entry has no
     ///   intent id, the same request in flight counts too, because proxies and SDKs retry unasked.
@@ -195,14 +195,14 @@ impl LedgerBatch<'_> {
         raised: bool,
     ) -> Result<Option<Begun>, GuardError> {
         let sql = "SELECT id, in_doubt,
-            is_same AND NOT is_older AND (is_same_request OR in_doubt) AS is_repeat FROM (
-            SELECT *, (incarnation, epoch) <> (:incarnation, :epoch) AS is_older,
+            is_same AND NOT is_earlier AND (is_same_request OR in_doubt) AS is_repeat FROM (
+            SELECT *, (incarnation, epoch) <> (:incarnation, :epoch) AS is_earlier,
                 (intent = :intent OR (in_doubt OR :intent IS NULL) AND is_same_request)
                     IS TRUE AS is_same
             FROM (SELECT *, cause IS NOT NULL OR doubt_at_ms <= :now AS in_doubt,
                     substr(payload, 1, length(:request)) = :request AS is_same_request
                 FROM main.epoch_call WHERE scope = :scope AND resolved IS NULL)
-        ) WHERE is_older OR is_same OR :has_revision ORDER BY is_same DESC, in_doubt DESC LIMIT 1";
+        ) WHERE is_earlier OR is_same OR :has_revision ORDER BY is_same DESC, in_doubt DESC LIMIT 1";
         let params = named_params! {
             ":scope": entry.scope.as_str(),
             ":incarnation": entry.certificate.incarnation().to_string(),

@@ -75,7 +75,7 @@ impl LedgerBatch<'_> {
             let scope = Scope::parse(&scope).map_err(corrupt)?;
             let fits = outcome.len() <= OUTCOME_BYTES_MAX;
             revision += 1;
-            // The intent may already have a row. If that row is older than the call, it is
+            // The intent may already have a row. If that row is from before the call, it is
             // replaced: it must have expired, or the call would have been a replay. A newer row is
             // kept unless it has expired. It comes from a retry that was sent after this call was
             // wrongly resolved as "not done".

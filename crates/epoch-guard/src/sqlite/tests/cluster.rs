@@ -1,6 +1,6 @@
 //! These tests cover which cluster a file belongs to.
 
-use epoch_core::{BarrierError, Incarnation};
+use epoch_core::Incarnation;
 
 use super::*;
 
@@ -50,7 +50,7 @@ impl TestDatabase {
 }
 
 #[test]
-fn a_worker_of_an_older_or_a_younger_cluster_is_refused_and_raises_no_fence() {
+fn a_worker_of_an_earlier_or_a_later_cluster_is_refused_and_raises_no_fence() {
     let mut db = TestDatabase::new();
     assert_eq!(db.cluster(), None);
     db.write(42, "a").unwrap();
@@ -60,20 +60,10 @@ fn a_worker_of_an_older_or_a_younger_cluster_is_refused_and_raises_no_fence() {
         let write = write_of(other_cluster(), number);
         assert_eq!(refusal(stranger.send(&write)), Reason::WrongCluster);
         let token = write.token.unwrap();
-        let barrier = SqliteBarrier::new(
-            Arc::clone(&stranger.guard),
-            db.connect().connection,
-            scope(),
-            "file",
-        );
-        let refused = epoch_core::Barrier::advance(&barrier, &token, NOW_MS).unwrap_err();
-        assert!(matches!(
-            refused,
-            BarrierError::Refused {
-                reason: Reason::WrongCluster,
-                ..
-            }
-        ));
+        let barrier = stranger
+            .guard
+            .advance(&mut stranger.connection, &scope(), &*token, NOW_MS);
+        assert_eq!(barrier.unwrap_err().reason(), Reason::WrongCluster);
     }
     assert_eq!(db.fence(), Some(fence(42)));
     db.write(42, "b").unwrap();

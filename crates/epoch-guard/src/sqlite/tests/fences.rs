@@ -1,7 +1,5 @@
 //! Verifying certificates, and storing and raising the fence.
 
-use epoch_core::{Barrier as _, BarrierError};
-
 use super::*;
 
 #[test]
@@ -106,21 +104,4 @@ fn fence_rows_cannot_be_lowered_or_deleted_by_hand() {
         assert!(error.to_string().contains("epoch guard"), "{sql}: {error}");
     }
     assert_eq!(db.fence(), Some(fence(42)));
-}
-
-#[test]
-fn a_barrier_object_returns_receipts_refusals_and_retryable_failures() {
-    let db = TestDatabase::new();
-    let advance = |connection, epoch| {
-        let barrier = SqliteBarrier::new(Arc::clone(&db.guard), connection, scope(), "notes");
-        barrier.advance(&token(&scope(), fence(epoch)), NOW_MS)
-    };
-    let receipt = advance(db.connect().connection, 42).unwrap();
-    assert_eq!((&*receipt.resource, receipt.raised), ("notes", true));
-    let Err(BarrierError::Refused { reason, .. }) = advance(db.connect().connection, 41) else {
-        panic!("the lower barrier was not refused");
-    };
-    assert_eq!(reason, Reason::EpochSuperseded);
-    let without_tables = Connection::open_in_memory().unwrap();
-    assert!(advance(without_tables, 42).unwrap_err().retryable());
 }

@@ -55,7 +55,7 @@ fn a_repair_lowers_only_the_fence_that_was_read_and_keeps_the_triggers() {
     );
     assert!(!replace(&jobs, &forged, &other));
     assert!(replace(&jobs, &forged, &fresh));
-    // A second repair has read the forged fence too, and its epoch is older.
+    // A second repair has read the forged fence too, and its epoch is lower.
     assert!(!replace(&jobs, &forged, &stale));
     for grant in [&late, &stale] {
         assert_eq!(refusal(jobs.write(grant, "")), Reason::EpochSuperseded);
