@@ -36,7 +36,7 @@ pub use self::intents::IntentDates;
 use self::intents::{DisplacedIntents, IntentClock, StoredIntent};
 pub use self::prune::{KeptFor, Prune, PruneCandidate, PruneVerdict, Pruned};
 pub use self::retention::{IntentLifetime, IntentLifetimeError, PrunedFloor, Retention};
-pub use crate::repair::FenceHeight;
+use crate::repair::FenceHeight;
 
 /// The format of a document without displaced intents. Git's hook repeats a pusher's decision, and
 /// compares the whole document, so all releases must choose the same format.

@@ -29,7 +29,7 @@ use epoch_core::{Certificate, IntentId, PayloadDigest, Reason, Scope, UsedProof}
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use crate::sqlite::{OUTCOME_BYTES_MAX, RefusalRecord};
+pub use crate::sqlite_format::{OUTCOME_BYTES_MAX, RefusalRecord};
 
 /// A call counts as in doubt once this many milliseconds have passed since it began or was last
 /// renewed. Its owner must not send the call after that time, because someone may have resolved the

@@ -64,7 +64,7 @@
 //!
 //! | Subject | Files | What is there |
 //! | --- | --- | --- |
-//! | SQLite | `sqlite/` | `sqlite/guard.rs` has the one transaction, and `sqlite/business.rs` runs the caller's closure in it. `sqlite/cluster.rs`, `sqlite/fence.rs`, `sqlite/intents.rs` and `sqlite/refusals.rs` each keep a table. `sqlite/protect.rs` adds the triggers. `sqlite/retention.rs` sets how long intents and scopes are kept. |
+//! | SQLite | `sqlite/` | `sqlite/guard.rs` has the one transaction, and `sqlite/business.rs` runs the caller's closure in it. `sqlite/cluster.rs`, `sqlite/fence.rs`, `sqlite/intents.rs` and `sqlite/refusals.rs` each keep a table. `sqlite/protect.rs` adds the triggers. `sqlite/retention.rs` sets how long intents and scopes are kept, and `sqlite/sweep.rs` deletes them. |
 //! | | `sqlite_format.rs`, `sqlite_format/` | The stored format, which Python shares: statements, default bounds and valid settings. |
 //! | | `../sql/sqlite/` | The tables, and the triggers that expire intents, forget scopes and notice a table that has lost its protection. |
 //! | PostgreSQL | `../sql/postgres-source/` | The guard itself, in SQL, by subject. Its README says how to review it, and how to change it. |
@@ -72,7 +72,7 @@
 //! | | `postgres/` | Calling that SQL: writes in `postgres/guard.rs` and `postgres/batch.rs`, barriers and bundles in `postgres/operate.rs`. A new driver implements `postgres/driver.rs`, as `postgres/with_sqlx.rs` does, and adds its error to `postgres/server_error.rs`. |
 //! | The gateway's ledger of effects | `ledger.rs` | The types that `sqlite/ledger.rs` and `postgres/ledger.rs` share. |
 //! | A fence as one document | `document.rs`, `document/` | The decision and the stored form, for objects and git. `document/intents.rs` has the lifetime of intents, `document/retention.rs` the floors, and `document/prune.rs` what a prune may remove. |
-//! | Buckets and folders | `object/` | `object/guard.rs` has the operations, `object/reader.rs` who may read, `object/commit.rs` their one write loop, and `object/pointer.rs` what is stored. `object/location.rs` opens `object/bucket.rs` or `object/folder.rs` from a URL. `object/probe.rs` and `object/race.rs` test a store, and `object/sweep.rs` removes unused contents. `object/prune.rs` removes scopes, `object/retention.rs` stores their floors, and `object/stamp.rs` the dates of intents. |
+//! | Buckets and folders | `object/` | `object/guard.rs` has the operations, `object/reader.rs` who may read, `object/commit.rs` their one write loop, and `object/pointer.rs` what is stored. `object/key.rs` has an object's name, and `object/limits.rs` the shared bounds. `object/location.rs` opens `object/bucket.rs` or `object/folder.rs` from a URL. `object/probe.rs` and `object/race.rs` test a store, and `object/sweep.rs` removes unused contents. `object/prune.rs` removes scopes, and `object/retention.rs` stores their floors. |
 //! | Forged fences | `repair.rs` | When a fence or floor is ahead of the cluster, and how its owner replaces it. `sqlite/repair.rs`, `object/repair.rs` and the SQL do that. |
 //! | Git | `proc_receive.rs` | The protocol of git's hook. |
 //! | Conformance | `conformance/` | The cases that every guard must pass, listed in `conformance/mod.rs`. A new guard implements `conformance/resource.rs`. |

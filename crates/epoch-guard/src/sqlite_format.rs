@@ -17,6 +17,30 @@ pub const OUTCOME_BYTES_MAX: usize = 64 * 1024;
 /// How many refusals are kept by default.
 pub const REFUSALS_MAX: u64 = 10_000;
 
+/// A row of the table of refusals. Holder, incarnation and epoch are set only if the certificate verified.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(feature = "ledger", derive(serde::Serialize))]
+pub struct RefusalRecord {
+    /// When the refusal was recorded, in milliseconds since 1970, by the caller's clock.
+    pub at_ms: u64,
+    /// `write` or `barrier`.
+    pub operation: String,
+    /// The resource's scope.
+    pub scope: String,
+    /// The name of the stable reason, such as `EPOCH_SUPERSEDED`.
+    pub reason: String,
+    /// A message for people.
+    pub message: String,
+    /// The certificate's holder.
+    pub holder: Option<String>,
+    /// The certificate's incarnation.
+    pub incarnation: Option<String>,
+    /// The certificate's epoch.
+    pub epoch: Option<u64>,
+    /// The intent id of a write.
+    pub intent: Option<String>,
+}
+
 macro_rules! statements {
     ($($name:ident = $sql:expr;)*) => {
         $(#[doc = concat!("```sql\n", $sql, "\n```")]

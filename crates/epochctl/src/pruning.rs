@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use epoch_core::{Epoch, Scope};
-use epoch_guard::document::{FenceHeight, IntentLifetime, KeptFor, Prune, Pruned, Retention};
+use epoch_guard::document::{IntentLifetime, KeptFor, Prune, Pruned, Retention};
+use epoch_guard::repair::FenceHeight;
 use epoch_proto::v1;
 use serde_json::json;
 

@@ -13,7 +13,8 @@ use std::time::Duration;
 use epoch_core::{ClusterId, Incarnation, Scope, epoch_time};
 use serde::Serialize;
 
-use super::{FenceDocument, FenceHeight, Retention, label};
+use super::{FenceDocument, Retention, label};
+use crate::repair::FenceHeight;
 
 /// The most holders that a floor exempts. Their list must stay short, because each scope's first
 /// write reads it.

@@ -10,14 +10,11 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::error::{ObjectError, ObjectResult};
-use super::pointer::Key;
+use super::key::{Key, folder_prefix};
+use super::limits::BATCH_OBJECTS_MAX;
 use super::progress::Progress;
 use super::source::{Source, SourceFile, Sources, unreadable};
-use super::tree::{folder_prefix, is_draft};
-
-/// The most objects in one batch, which is about what a pointer has room for. The limit also stops
-/// the walk of a folder such as `/` early.
-pub(super) const BATCH_OBJECTS_MAX: usize = 100_000;
+use super::tree::is_draft;
 
 /// Objects for [`put_many`](super::ObjectGuard::put_many), which stores all of them or none. Nothing is
 /// read or checked before that call.

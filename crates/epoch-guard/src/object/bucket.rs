@@ -16,7 +16,7 @@ use object_store::{
 use super::bucket_error::{summary, whole_text};
 use super::content::Content;
 use super::error::{ObjectError, ObjectResult};
-use super::pointer::POINTER_BYTES_MAX;
+use super::limits::POINTER_BYTES_MAX;
 use super::store::{Children, ListedFile, Store, Versioned};
 use super::transport::DELETE_IF_MATCH;
 

@@ -15,14 +15,12 @@ use uuid::Uuid;
 
 use super::content::Content;
 use super::error::{ObjectError, ObjectResult};
-use super::pointer::{
-    DATA, DataName, Key, LISTING_BYTES_MAX, Listing, NOTICE, Objects, POINTER, REPLACED,
-    StoredObject,
-};
+use super::key::Key;
+use super::limits::{LISTING_BYTES_MAX, PARALLEL_REQUESTS};
+use super::pointer::{DATA, DataName, Listing, NOTICE, Objects, POINTER, REPLACED, StoredObject};
 use super::progress::Progress;
 use super::retention;
-use super::store::{Store, Versioned};
-use super::sweep;
+use super::store::{Store, Versioned, remove_all, twice};
 use super::tree::{self, Deletion};
 use crate::document::{
     Accepted, Action, FenceDocument, NOTICE_TRY, Retention, Transition, backoff, stored_name,
@@ -36,8 +34,6 @@ const WRITES_KEPT: usize = 256;
 const TRIES_MAX: u64 = 500;
 /// The most tries that may fail although nobody else has written.
 const FAILURES_MAX: u32 = 5;
-/// How many objects are transferred, marked or removed at once.
-pub(super) const PARALLEL_REQUESTS: usize = 16;
 /// A write stores a marker for each content that it replaces. For this long, a retry reuses the
 /// markers of earlier tries. Otherwise each try might store thousands of markers between reading
 /// the pointer and replacing it, and would lose every race. In return, the grace period for readers
@@ -218,18 +214,6 @@ impl ReadPointer {
 
 pub(super) fn now_s() -> Option<u64> {
     UNIX_EPOCH.elapsed().ok().map(|since| since.as_secs())
-}
-
-/// Sends a request, and retries it once after a transient error. The first try may have timed out
-/// only because this process was paused.
-pub(super) async fn twice<T, F>(request: impl Fn() -> F) -> ObjectResult<T>
-where
-    F: Future<Output = ObjectResult<T>>,
-{
-    match request().await {
-        Err(error) if error.retryable() => request().await,
-        result => result,
-    }
 }
 
 /// What an admitted write does to the objects.
@@ -433,6 +417,6 @@ impl Commit<'_> {
                 paths.push(object.data.path(self.scope, DATA));
             }
         }
-        drop(sweep::remove(self.store, paths).await);
+        drop(remove_all(self.store, paths).await);
     }
 }

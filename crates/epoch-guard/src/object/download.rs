@@ -2,10 +2,13 @@
 
 use bytes::Bytes;
 
+use super::commit::ReadPointer;
 use super::content::Content;
 use super::error::{ObjectError, ObjectResult};
-use super::pointer::{DATA, Key, Listing, StoredObject};
+use super::key::Key;
+use super::pointer::{DATA, Listing, StoredObject};
 use super::store::Store;
+use crate::document::stored_name;
 
 /// An object that is being read.
 #[derive(Debug)]
@@ -34,6 +37,31 @@ impl Download {
             path,
             content,
         }))
+    }
+
+    /// Starts the download of the version that `listing` names. If that content is gone, the error
+    /// says whether it was swept or lost.
+    pub(super) async fn begin_listed(
+        store: &dyn Store,
+        listing: &Listing,
+        key: &Key,
+    ) -> ObjectResult<Self> {
+        if let Some(download) = Self::begin(store, listing, key).await? {
+            return Ok(download);
+        }
+        let scope = &listing.state.scope;
+        let data = listing.object(key)?.data;
+        let now = ReadPointer::of(store, &stored_name(scope)).await?.listing;
+        if now.is_some_and(|now| now.object(key).is_ok_and(|object| object.data == data)) {
+            return Err(ObjectError::damaged(
+                &data.path(scope, DATA),
+                "it is missing",
+            ));
+        }
+        Err(ObjectError::Unavailable(format!(
+            "{:?} was replaced or deleted during the read, and a sweep has removed it",
+            key.as_str()
+        )))
     }
 
     /// Returns the next chunk. Returns `None` at the end, but only after the whole content has

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use epoch_core::{Reason, Scope};
 
-use super::batch::BATCH_OBJECTS_MAX;
-use super::pointer::{Key, LISTING_BYTES_MAX};
+use super::key::Key;
+use super::limits::{BATCH_OBJECTS_MAX, LISTING_BYTES_MAX};
 use crate::document::Denied;
 
 pub(super) type ObjectResult<T> = Result<T, ObjectError>;

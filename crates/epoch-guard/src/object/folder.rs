@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::content::Content;
 use super::error::{ObjectError, ObjectResult};
-use super::pointer::POINTER_BYTES_MAX;
+use super::limits::POINTER_BYTES_MAX;
 use super::store::{Children, ListedFile, Store, Versioned};
 
 const LOCK: &str = "lock";

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_core::{Certificate, ClusterId, Intent, IntentId, PayloadDigest, Scope};
+use epoch_core::{Certificate, ClusterId, PayloadDigest, Scope};
 use object_store::ObjectStore;
 use object_store::path::Path;
 use serde::Serialize;
@@ -12,21 +12,24 @@ use tokio::time::Instant;
 
 use super::batch::{AcceptedBatch, Batch};
 use super::bucket::Bucket;
-use super::commit::{Commit, Edit, ReadPointer, now_s, twice};
+use super::commit::{Commit, Edit, ReadPointer, now_s};
 use super::content::Content;
 use super::download::Download;
 use super::error::ObjectError;
+use super::key::{Key, folder_prefix};
 use super::location::Location;
-use super::pointer::{DATA, Key, Listing, Objects, POINTER};
+use super::pointer::{DATA, Listing, Objects, POINTER};
 use super::progress::Progress;
 use super::prune;
-use super::reader::{Reader, Unfenced};
+use super::reader::Reader;
 use super::repair;
+use super::request::Write;
 use super::retention::{self, RETENTION_FOLDER};
 use super::save::{self, SavedFolder};
 use super::source::{Source, Sources};
+use super::store::{remove_all, twice};
 use super::sweep::{self, Swept};
-use super::tree::{Deletion, folder_prefix};
+use super::tree::Deletion;
 use super::upload::{Upload, data_paths};
 use crate::document::{Accepted, Action, IntentLifetime, Prune, Pruned, Retention, stored_name};
 use crate::repair::{Ahead, FenceHeight, Scan};
@@ -52,19 +55,6 @@ pub struct ObjectGuard {
     turns: Vec<Mutex<()>>,
 }
 
-/// One guarded write.
-#[derive(Debug, Clone, Copy)]
-pub struct Write<'a> {
-    /// The scope that the objects belong to.
-    pub scope: &'a Scope,
-    /// The writer's certificate. It may expire during a long upload: only the fence decides.
-    pub certificate: &'a Certificate,
-    /// Names the action, so that a second call with the same keys and contents changes nothing.
-    pub intent: Option<&'a IntentId>,
-    /// The scope's revision that the write is based on.
-    pub expected_revision: Option<u64>,
-}
-
 /// What [`delete_folders`](ObjectGuard::delete_folders) has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -75,16 +65,6 @@ pub struct Deleted {
     pub replayed: bool,
     /// How many objects this call has deleted. A replay deletes none.
     pub objects: u64,
-}
-
-impl Write<'_> {
-    fn action(&self, payload: &str) -> Action {
-        let payload = PayloadDigest::of(payload.as_bytes());
-        Action::Write {
-            intent: self.intent.cloned().map(|id| Intent { id, payload }),
-            expected_revision: self.expected_revision,
-        }
-    }
 }
 
 impl ObjectGuard {
@@ -284,22 +264,7 @@ impl ObjectGuard {
     /// If the object has been replaced and swept since, it fails with [`ObjectError::Unavailable`]. Then
     /// list again.
     pub async fn get_listed(&self, listing: &Listing, key: &Key) -> Result<Download, ObjectError> {
-        if let Some(download) = Download::begin(self.location.store(), listing, key).await? {
-            return Ok(download);
-        }
-        let scope = &listing.state.scope;
-        let data = listing.object(key)?.data;
-        let now = self.list(Unfenced(scope)).await?;
-        if now.is_some_and(|now| now.object(key).is_ok_and(|object| object.data == data)) {
-            return Err(ObjectError::damaged(
-                &data.path(scope, DATA),
-                "it is missing",
-            ));
-        }
-        Err(ObjectError::Unavailable(format!(
-            "{:?} was replaced or deleted during the read, and a sweep has removed it",
-            key.as_str()
-        )))
+        Download::begin_listed(self.location.store(), listing, key).await
     }
 
     /// Saves each object `PREFIX/PATH` as the file `PATH` below `folder`, which it creates. An
@@ -326,7 +291,14 @@ impl ObjectGuard {
         }
         match listing {
             Some(listing) if !listing.objects.is_empty() => {
-                save::run(self, &listing, &prefix, folder, &on_progress).await
+                save::run(
+                    self.location.store(),
+                    &listing,
+                    &prefix,
+                    folder,
+                    &on_progress,
+                )
+                .await
             }
             listing => Err(ObjectError::NothingBelow {
                 scope: reader.scope().clone(),
@@ -490,7 +462,7 @@ impl ObjectGuard {
         if let (Err(ObjectError::Damaged { .. }), Edit::Put(objects, ..)) = (&read, edit)
             && store.read(&format!("{folder}/{POINTER}")).await?.is_none()
         {
-            sweep::remove(store, data_paths(write, objects)).await?;
+            remove_all(store, data_paths(write, objects)).await?;
             let cause = "the scope was pruned during the upload, and nothing was written";
             return Err(ObjectError::Unavailable(cause.to_owned()));
         }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::str::FromStr;
 
 use bytes::Bytes;
 use epoch_core::{Certificate, ClusterId, Epoch, Incarnation, PayloadDigest, Scope};
@@ -10,9 +9,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::error::{ObjectError, ObjectResult};
-use super::stamp;
+use super::key::Key;
 use super::store::Versioned;
-use super::tree::{folder_prefix, is_relative_path};
 use crate::document::{self, FenceDocument, stored_name};
 
 /// The pointer, within a scope's folder.
@@ -29,67 +27,8 @@ pub(super) const REPLACED: &str = "replaced";
 /// The subfolder for the objects of running probes.
 pub(super) const PROBE: &str = "probe";
 
-/// The largest listing, which has room for about 100,000 objects. Every write reads and stores the
-/// whole pointer.
-pub(super) const LISTING_BYTES_MAX: u64 = 32 << 20;
-/// The largest pointer. It has extra room for the document's `displaced_intents`, so that they never
-/// take the space that an object or a barrier needs.
-pub(super) const POINTER_BYTES_MAX: u64 = LISTING_BYTES_MAX + (16 << 20);
-/// The longest key, which is the same as in S3.
-const KEY_BYTES_MAX: usize = 1_024;
-
-/// An object's name within its scope: 1 to 1,024 bytes without control characters. It is stored only
-/// inside the pointer, and never becomes a path in the store.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String")]
-pub struct Key(String);
-
-impl Key {
-    /// Builds the key for a file of a folder: `PREFIX/PATH`, or `PATH` if the prefix is empty. No
-    /// part of the key may be empty, `.` or `..`, so that the object can be saved as a file again.
-    pub fn below(prefix: &str, path: &str) -> Result<Self, ObjectError> {
-        let text = folder_prefix(prefix) + path;
-        match is_relative_path(&text) {
-            true => text.try_into(),
-            false => Err(ObjectError::Invalid(format!(
-                "the key {text:?} has an empty part, `.` or `..`; write the prefix as \"a/b\", or as \
-                 \"\" for none"
-            ))),
-        }
-    }
-
-    /// Wraps any text without validation, as a bound for range lookups.
-    pub(super) fn bound(text: &str) -> Self {
-        Self(text.to_owned())
-    }
-
-    /// The key as it was given.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl TryFrom<String> for Key {
-    type Error = ObjectError;
-
-    fn try_from(text: String) -> ObjectResult<Self> {
-        let fault = match text.chars().find(|c| c.is_control()) {
-            Some(control) => format!("the control character {control:?}; remove it"),
-            None if (1..=KEY_BYTES_MAX).contains(&text.len()) => return Ok(Self(text)),
-            None => format!("{} bytes; give it 1 to {KEY_BYTES_MAX}", text.len()),
-        };
-        Err(ObjectError::Invalid(format!("the key has {fault}")))
-    }
-}
-
-impl FromStr for Key {
-    type Err = ObjectError;
-
-    fn from_str(text: &str) -> ObjectResult<Self> {
-        text.to_owned().try_into()
-    }
-}
+const UUID_VERSION_8: u64 = 0x8000;
+const UUID_VARIANT: u64 = 1 << 63;
 
 /// The name of one upload. Its epoch tells a sweep whether its writer can still commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -161,7 +100,7 @@ pub struct Listing {
     /// pointers share an ETag.
     pub state: FenceDocument,
     /// Random ids of the latest writes, the newest last. A writer that got no answer from the store
-    /// looks for its id here. The list begins with the [dates of intents](stamp), encoded as UUIDs.
+    /// looks for its id here. The list begins with the dates of intents, encoded as UUIDs.
     pub(super) writes: Vec<Uuid>,
     /// The objects.
     pub objects: BTreeMap<Key, StoredObject>,
@@ -181,7 +120,7 @@ impl Listing {
         let stamps = state
             .intent_dates()
             .iter()
-            .map(|(revision, date_s)| stamp::encode(*revision, *date_s));
+            .map(|(revision, date_s)| encode_stamp(*revision, *date_s));
         let writes = stamps.chain(write_ids).collect();
         let mut listing = Self {
             state,
@@ -212,7 +151,7 @@ impl Listing {
         self.writes
             .iter()
             .copied()
-            .filter(|id| stamp::decode(id).is_none())
+            .filter(|id| decode_stamp(id).is_none())
             .collect()
     }
 
@@ -232,7 +171,7 @@ impl Listing {
         let damaged = |detail| ObjectError::damaged(&format!("{folder}/{POINTER}"), detail);
         let mut pointer: Self =
             document::parse(bytes).map_err(|error| damaged(error.to_string()))?;
-        let dates = pointer.writes.iter().filter_map(stamp::decode).collect();
+        let dates = pointer.writes.iter().filter_map(decode_stamp).collect();
         pointer.state.set_intent_dates(&dates);
         match &pointer.state.scope {
             _ if pointer.sha256 != pointer.checksum() => {
@@ -242,4 +181,16 @@ impl Listing {
             scope => Err(damaged(format!("it belongs to the scope {scope:?}"))),
         }
     }
+}
+
+/// Encodes an intent's revision and date as a UUID of version 8. The stored format has no field for
+/// the dates, so they stand in the list of writes, whose own ids have version 4.
+fn encode_stamp(revision: u64, date_s: u64) -> Uuid {
+    Uuid::from_u64_pair(date_s << 16 | UUID_VERSION_8, UUID_VARIANT | revision)
+}
+
+/// Decodes an intent's revision and date from `id`. Returns `None` if `id` is the id of a write.
+fn decode_stamp(id: &Uuid) -> Option<(u64, u64)> {
+    let (high, low) = id.as_u64_pair();
+    (id.get_version_num() == 8).then_some((low & !UUID_VARIANT, high >> 16))
 }

@@ -9,16 +9,16 @@ use epoch_core::Scope;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use uuid::Uuid;
 
-use super::commit::PARALLEL_REQUESTS;
 use super::error::{ObjectError, ObjectResult};
+use super::limits::PARALLEL_REQUESTS;
 use super::location::Location;
 use super::pointer::{DATA, DataName, Listing, NOTICE, POINTER, PROBE, REPLACED};
 use super::retention::{self, RETENTION_FOLDER};
-use super::store::{ListedFile, Store, Versioned};
-use super::sweep;
+use super::store::{ListedFile, Store, Versioned, remove_all};
 use crate::document::{
-    FenceHeight, KeptFor, Prune, PruneCandidate, PruneVerdict, Pruned, Retention, stored_name,
+    KeptFor, Prune, PruneCandidate, PruneVerdict, Pruned, Retention, stored_name,
 };
+use crate::repair::FenceHeight;
 
 /// How many scopes are held in memory at once. The floor is raised once per batch.
 const BATCH_SCOPES: usize = 1_000;
@@ -190,7 +190,7 @@ async fn forget(
             Some(now) if now.bytes == bytes => pointer = now,
             _ => return Ok(None),
         }
-        sweep::remove(store, contents).await?;
+        remove_all(store, contents).await?;
     }
     // List the leftovers while the pointer still exists, so that none of them belongs to a later
     // holder.
@@ -210,7 +210,7 @@ async fn forget(
         // damaged.
         store.swap(&path, None, placeholder()?).await?;
     }
-    sweep::remove(store, leftovers).await?;
+    remove_all(store, leftovers).await?;
     store.remove_empty_folder(&folder).await?;
     Ok(Some(scope))
 }

@@ -5,13 +5,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::{Extensions, StatusCode};
-use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::bucket::Bucket;
 use super::error::{ObjectError, ObjectResult};
 use super::store::Versioned;
+use super::transport::{Racer, Stall};
 
 /// The bounds of the stalled write's head start. A store does not signal when it has checked the
 /// condition, so the head start is as long as a whole write took.
@@ -22,22 +22,6 @@ const HEAD_START_MAX: Duration = Duration::from_secs(1);
 const RIVAL_PATIENCE: u32 = 4;
 /// The most rounds of a race that are run to get a result.
 const ROUNDS_MAX: u32 = 5;
-
-/// Travels with a write's request to the [transport](super::transport).
-#[derive(Debug, Default)]
-pub(super) struct Racer {
-    pub(super) stall: Option<Arc<Stall>>,
-    /// The status of the request's first try, or the reason why that try failed. Only the error's
-    /// message is kept here, because the error itself is passed on to the S3 library and cannot be
-    /// cloned.
-    pub(super) first_answer: OnceLock<Result<StatusCode, String>>,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Stall {
-    pub(super) reached: Notify,
-    pub(super) released: Notify,
-}
 
 #[derive(Debug)]
 pub(super) enum RaceOutcome {

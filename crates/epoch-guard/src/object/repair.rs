@@ -3,8 +3,9 @@
 use epoch_core::{Certificate, ClusterId};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::commit::{PARALLEL_REQUESTS, ReadPointer};
+use super::commit::ReadPointer;
 use super::error::ObjectResult;
+use super::limits::PARALLEL_REQUESTS;
 use super::location::Location;
 use super::pointer::{Listing, NOTICE, POINTER};
 use super::retention::{self, RETENTION_FOLDER};

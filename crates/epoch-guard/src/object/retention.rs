@@ -3,9 +3,8 @@
 use epoch_core::PayloadDigest;
 use serde::{Deserialize, Serialize};
 
-use super::commit::twice;
 use super::error::{ObjectError, ObjectResult};
-use super::store::{Store, Versioned};
+use super::store::{Store, Versioned, twice};
 use crate::document::{self, Action, FenceDocument, Retention, backoff};
 
 /// The retention is stored in a folder of its own. In a file-system store, replacing a file

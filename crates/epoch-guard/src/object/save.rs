@@ -13,13 +13,15 @@ use std::sync::{Arc, PoisonError, RwLock};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 
-use super::commit::PARALLEL_REQUESTS;
+use super::download::Download;
 use super::error::{ObjectError, ObjectResult};
-use super::guard::ObjectGuard;
-use super::pointer::{Key, Listing};
-use super::tree::{draft_name, folder_prefix, is_relative_path, keys_from};
+use super::key::{Key, folder_prefix, is_relative_path};
+use super::limits::PARALLEL_REQUESTS;
+use super::pointer::Listing;
+use super::store::Store;
+use super::tree::{draft_name, keys_from};
 
-/// What [`get_folder`](ObjectGuard::get_folder) has saved.
+/// What [`get_folder`](super::ObjectGuard::get_folder) has saved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct SavedFolder {
@@ -33,7 +35,7 @@ pub struct SavedFolder {
 
 /// Saves all objects of `listing`. Each key begins with `prefix`.
 pub(super) async fn run(
-    guard: &ObjectGuard,
+    store: &dyn Store,
     listing: &Listing,
     prefix: &str,
     folder: &Path,
@@ -56,7 +58,7 @@ pub(super) async fn run(
             .await?;
         stream::iter(keys.into_iter().zip(names.clone()))
             .map(|(key, name)| async move {
-                let mut download = guard.get_listed(listing, &key).await?;
+                let mut download = Download::begin_listed(store, listing, &key).await?;
                 let file = Arc::new(staging.step(&name, Staging::create_draft).await?);
                 while let Some(chunk) = download.next().await? {
                     report(chunk.len() as u64);

@@ -11,7 +11,7 @@ use futures::stream;
 
 use super::content::{CHUNK_BYTES, Content};
 use super::error::{ObjectError, ObjectResult};
-use super::pointer::Key;
+use super::key::Key;
 
 pub(super) type Sources = BTreeMap<Key, Source>;
 

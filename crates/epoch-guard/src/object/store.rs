@@ -5,10 +5,12 @@ use std::time::SystemTime;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::UpdateVersion;
 
 use super::content::Content;
 use super::error::ObjectResult;
+use super::limits::PARALLEL_REQUESTS;
 
 /// A small object as it was read.
 #[derive(Debug, Clone)]
@@ -56,4 +58,25 @@ pub(super) trait Store: Debug + Send + Sync {
 
     /// Removes a scope's folder, unless it has a file.
     async fn remove_empty_folder(&self, path: &str) -> ObjectResult<()>;
+}
+
+/// Sends a request, and retries it once after a transient error. The first try may have timed out
+/// only because this process was paused.
+pub(super) async fn twice<T, F>(request: impl Fn() -> F) -> ObjectResult<T>
+where
+    F: Future<Output = ObjectResult<T>>,
+{
+    match request().await {
+        Err(error) if error.retryable() => request().await,
+        result => result,
+    }
+}
+
+/// Removes several objects at a time.
+pub(super) async fn remove_all(store: &dyn Store, paths: Vec<String>) -> ObjectResult<()> {
+    let removals = stream::iter(paths).map(|path| async move { store.remove(&path).await });
+    removals
+        .buffer_unordered(PARALLEL_REQUESTS)
+        .try_collect()
+        .await
 }

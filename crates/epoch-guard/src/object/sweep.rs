@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use epoch_core::Scope;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::commit::{PARALLEL_REQUESTS, ReadPointer};
+use super::commit::ReadPointer;
 use super::error::ObjectResult;
 use super::pointer::{DATA, DataName, PROBE, REPLACED};
-use super::store::{ListedFile, Store};
+use super::store::{ListedFile, Store, remove_all};
 use crate::document::{is_stored_name, stored_name};
 
 /// How long replaced contents are kept by default, so that downloads that have already begun can
@@ -112,7 +111,7 @@ async fn one_scope(
             swept.kept += 1;
         }
     }
-    remove(store, dead).await?;
+    remove_all(store, dead).await?;
     // A marker stays for as long as its content does.
     for file in files(DATA).await? {
         DataName::parse(&file.name).and_then(|data| markers.remove(&data));
@@ -124,13 +123,5 @@ async fn one_scope(
     let mut probes = files(PROBE).await?;
     probes.retain(|probe| Uuid::parse_str(&probe.name).is_ok() && age(probe) >= PROBE_AGE);
     spent.extend(probes.iter().map(|probe| path(PROBE, probe)));
-    remove(store, spent).await
-}
-
-pub(super) async fn remove(store: &dyn Store, paths: Vec<String>) -> ObjectResult<()> {
-    let removals = stream::iter(paths).map(|path| async move { store.remove(&path).await });
-    removals
-        .buffer_unordered(PARALLEL_REQUESTS)
-        .try_collect()
-        .await
+    remove_all(store, spent).await
 }

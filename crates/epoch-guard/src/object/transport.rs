@@ -2,7 +2,7 @@
 //! also stall a probe's write, and make a delete conditional.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
@@ -12,8 +12,7 @@ use object_store::client::{
 };
 use object_store::{ClientConfigKey as Setting, ClientOptions};
 use reqwest::{Certificate, NoProxy, Proxy};
-
-use super::race::{Racer, Stall};
+use tokio::sync::Notify;
 
 /// The codes of transient errors that can come with a 4xx status. The library looks only at the
 /// status.
@@ -40,6 +39,22 @@ tokio::task_local! {
     /// The ETag that this task's deletes must match. It is passed this way because the library's
     /// delete takes no options. A prune's probe checks that the condition reaches the store.
     pub(super) static DELETE_IF_MATCH: http::HeaderValue;
+}
+
+/// Travels with the request of a write that takes part in the probe's [race](super::race).
+#[derive(Debug, Default)]
+pub(super) struct Racer {
+    pub(super) stall: Option<Arc<Stall>>,
+    /// The status of the request's first try, or the reason why that try failed. Only the error's
+    /// message is kept here, because the error itself is passed on to the S3 library and cannot be
+    /// cloned.
+    pub(super) first_answer: OnceLock<Result<http::StatusCode, String>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Stall {
+    pub(super) reached: Notify,
+    pub(super) released: Notify,
 }
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use super::error::{ObjectError, ObjectResult};
-use super::pointer::{Key, Objects};
+use super::key::{Key, folder_prefix, is_relative_path};
+use super::pointer::Objects;
 
 const DRAFT: &str = ".epochd-";
 
@@ -26,21 +27,6 @@ pub(super) fn is_draft(name: &str) -> bool {
     name.strip_prefix(DRAFT).is_some_and(|id| {
         matches!(id.len(), 16 | 32) && id.bytes().all(|byte| byte.is_ascii_hexdigit())
     })
-}
-
-/// Returns the prefix of the keys of a folder's files. The prefix is either empty or ends with a
-/// slash.
-pub(super) fn folder_prefix(given: &str) -> String {
-    match given.is_empty() || given.ends_with('/') {
-        true => given.to_owned(),
-        false => format!("{given}/"),
-    }
-}
-
-/// Whether `text` is a relative path with no empty part, no `.` and no `..`. Such a path cannot
-/// lead out of a folder, and no two such paths name the same file.
-pub(super) fn is_relative_path(text: &str) -> bool {
-    text.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }
 
 /// The keys that begin with `start`, in order.

@@ -9,15 +9,14 @@ use std::sync::Arc;
 use futures::{StreamExt as _, stream};
 use tokio::sync::Semaphore;
 
-use super::commit::PARALLEL_REQUESTS;
 use super::content::Content;
 use super::error::ObjectResult;
-use super::guard::Write;
+use super::limits::PARALLEL_REQUESTS;
 use super::pointer::{DATA, DataName, Objects, StoredObject};
 use super::progress::Progress;
+use super::request::Write;
 use super::source::{Source, Sources};
-use super::store::Store;
-use super::sweep;
+use super::store::{Store, remove_all};
 
 /// An upload takes one of the [`PARALLEL_REQUESTS`] slots for every `SLOT_BYTES` bytes of its size.
 const SLOT_BYTES: u64 = 4 << 20;
@@ -60,7 +59,7 @@ impl Upload<'_> {
             return Ok(objects);
         };
         if let Some(store) = self.store {
-            drop(sweep::remove(store, data_paths(self.write, &objects)).await);
+            drop(remove_all(store, data_paths(self.write, &objects)).await);
         }
         Err(error)
     }

@@ -7,39 +7,27 @@ use epoch_core::{Certificate, ClusterId, Refusal, Scope};
 use rusqlite::{Connection, named_params};
 
 use super::error::GuardError;
-use super::guard::SqliteGuard;
 use super::statement::{execute, query_row};
-use super::{retention, schema};
+use super::{schema, sweep};
 use crate::sqlite_format as sql;
 
 const NAME_STEP: &str = "name the cluster";
 
-impl SqliteGuard {
-    /// Returns the cluster that the file belongs to, or `None` if the file names none yet.
-    ///
-    /// # Errors
-    /// The tables are not installed or damaged, the database is locked, or SQLite fails.
-    pub fn cluster(connection: &Connection) -> Result<Option<ClusterId>, GuardError> {
-        schema::check(connection)?;
-        match schema::has(connection, sql::HAS_CLUSTER)? {
-            true => read(connection),
-            false => Ok(None),
-        }
+/// Returns the cluster that the file names, if any.
+pub(super) fn named(connection: &Connection) -> Result<Option<ClusterId>, GuardError> {
+    schema::check(connection)?;
+    match schema::has(connection, sql::HAS_CLUSTER)? {
+        true => read(connection),
+        false => Ok(None),
     }
+}
 
-    /// Gives the file to `cluster`, and so shuts out the workers of any other. The fences stay.
-    ///
-    /// A new file needs no such call: it belongs to the cluster of its first certificate.
-    ///
-    /// # Errors
-    /// The tables are not installed, the database is locked, or SQLite fails.
-    pub fn set_cluster(connection: &Connection, cluster: ClusterId) -> Result<(), GuardError> {
-        let transaction = schema::begin_checked(connection)?;
-        let cluster = cluster.to_string();
-        execute(&transaction, NAME_STEP, sql::CLUSTER, [])?;
-        execute(&transaction, NAME_STEP, sql::SET_CLUSTER, [cluster])?;
-        schema::commit(transaction)
-    }
+pub(super) fn set(connection: &Connection, cluster: ClusterId) -> Result<(), GuardError> {
+    let transaction = schema::begin_checked(connection)?;
+    let cluster = cluster.to_string();
+    execute(&transaction, NAME_STEP, sql::CLUSTER, [])?;
+    execute(&transaction, NAME_STEP, sql::SET_CLUSTER, [cluster])?;
+    schema::commit(transaction)
 }
 
 /// Runs the checks that precede the fencing decision, in a transaction that has the write lock. The
@@ -59,7 +47,7 @@ pub(super) fn first_refusal(
     if !is_own {
         return Ok(Some(Refusal::WrongCluster { named, presented }));
     }
-    retention::floor_refusal(connection, scope, certificate)
+    sweep::floor_refusal(connection, scope, certificate)
 }
 
 fn read(connection: &Connection) -> Result<Option<ClusterId>, GuardError> {

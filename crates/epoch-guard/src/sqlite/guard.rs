@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::{
-    Advance, CachedVerifier, Certificate, Fence, ProposedWrite, Receipt, Refusal, Scope, Verdict,
-    decide, decide_advance,
+    Advance, CachedVerifier, Certificate, ClusterId, Fence, ProposedWrite, Receipt, Refusal, Scope,
+    Verdict, decide, decide_advance,
 };
 #[cfg(feature = "planted-bugs")]
 use epoch_lab::planted::Bug;
 use rusqlite::{Connection, Transaction};
 
 use super::error::{GuardError, WriteError};
-use super::refusals::{self, AuditedRequest, RefusalRecord};
+use super::refusals::{self, AuditedRequest};
 use super::request::{Admitted, Presented, Write};
 use super::settings::SqliteSettings;
-use super::{business, cluster, fence, intents, protect, retention, schema};
+use super::{business, cluster, fence, intents, protect, schema, sweep};
+use crate::sqlite_format::RefusalRecord;
 
 /// Guards writes to SQLite databases. One guard serves any number of databases that have its
 /// tables.
@@ -68,6 +69,24 @@ impl SqliteGuard {
     /// The tables are not installed, the database is locked, or SQLite fails.
     pub fn unprotected(connection: &Connection) -> Result<Vec<String>, GuardError> {
         protect::unprotected(connection)
+    }
+
+    /// Returns the cluster that the file belongs to, or `None` if the file names none yet.
+    ///
+    /// # Errors
+    /// The tables are not installed or damaged, the database is locked, or SQLite fails.
+    pub fn cluster(connection: &Connection) -> Result<Option<ClusterId>, GuardError> {
+        cluster::named(connection)
+    }
+
+    /// Gives the file to `cluster`, and so shuts out the workers of any other. The fences stay.
+    ///
+    /// A new file needs no such call: it belongs to the cluster of its first certificate.
+    ///
+    /// # Errors
+    /// The tables are not installed, the database is locked, or SQLite fails.
+    pub fn set_cluster(connection: &Connection, cluster: ClusterId) -> Result<(), GuardError> {
+        cluster::set(connection, cluster)
     }
 
     /// The shared verifier.
@@ -137,7 +156,7 @@ impl SqliteGuard {
 
     fn begin<'a>(&self, connection: &'a Connection) -> Result<Transaction<'a>, GuardError> {
         let transaction = schema::begin_checked(connection)?;
-        retention::demand_intent_age(&transaction, self.settings.intent_age_ms_max)?;
+        intents::demand_age(&transaction, self.settings.intent_age_ms_max)?;
         Ok(transaction)
     }
 
@@ -212,7 +231,7 @@ impl SqliteGuard {
         };
         // Commit even for a replay or a refusal, if the request has raised the fence.
         if changed {
-            retention::sweep(&transaction, write.now_ms)?;
+            sweep::run(&transaction, write.now_ms)?;
             schema::commit(transaction)?;
         }
         Ok(result)
@@ -262,7 +281,7 @@ impl SqliteGuard {
             let raised = match decide_advance(scope, current.as_ref(), certificate) {
                 Advance::Raise(fence) => {
                     fence::raise(&transaction, scope, &fence, now_ms)?;
-                    retention::sweep(&transaction, now_ms)?;
+                    sweep::run(&transaction, now_ms)?;
                     schema::commit(transaction)?;
                     true
                 }

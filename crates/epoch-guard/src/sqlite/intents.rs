@@ -5,9 +5,9 @@ use rusqlite::{Connection, named_params};
 
 use super::error::GuardError;
 use super::request::{Admitted, Write};
-use super::settings::{INTENT_AGE_MS_MAX, INTENTS_PER_SCOPE_MAX};
+use super::settings::INTENTS_PER_SCOPE_MAX;
 use super::statement::{execute, query_row, stored_ms};
-use crate::sqlite_format as sql;
+use crate::sqlite_format::{self as sql, INTENT_AGE_MS_MAX};
 
 /// Reads an intent's record. Returns `None` if it is missing or has expired.
 pub(super) fn read(
@@ -76,4 +76,20 @@ pub(super) fn expire_early(
         ":cutoff": stored_ms(write.now_ms.saturating_sub(age_ms)),
     };
     execute(connection, "expire old intents", sql::EXPIRE_EARLY, params).map(drop)
+}
+
+/// Raises the file's intent lifetime to this guard's, so that no other writer's sweep deletes this
+/// guard's intents early.
+pub(super) fn demand_age(connection: &Connection, age_ms: u64) -> Result<(), GuardError> {
+    if age_ms == INTENT_AGE_MS_MAX {
+        return Ok(());
+    }
+    let age_ms = age_ms.clamp(1, sql::values::AGE_MS_MAX);
+    execute(
+        connection,
+        "change the retention",
+        sql::DEMAND_INTENT_AGE,
+        [age_ms],
+    )
+    .map(drop)
 }

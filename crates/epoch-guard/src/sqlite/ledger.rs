@@ -19,9 +19,11 @@ use rusqlite::{Connection, Transaction};
 
 use self::cutoff::Cutoff;
 use super::error::GuardError;
+use super::settings::BUSY_TIMEOUT_MS;
 use super::statement::{execute, query_row};
-use super::{BUSY_TIMEOUT_MS, REFUSALS_MAX, RefusalRecord, refusals, retention, schema};
+use super::{refusals, schema, sweep};
 use crate::ledger::CallRecord;
+use crate::sqlite_format::{REFUSALS_MAX, RefusalRecord};
 
 /// The version of the ledger's tables.
 const VERSION: i64 = 1;
@@ -169,7 +171,7 @@ impl LedgerBatch<'_> {
     pub fn commit(self) -> Result<(), GuardError> {
         if self.transaction.total_changes() != self.changes_before {
             for _ in 0..=self.entries / ENTRIES_PER_SWEEP {
-                retention::sweep(&self.transaction, self.now_ms)?;
+                sweep::run(&self.transaction, self.now_ms)?;
                 self.sweep_failures()?;
             }
             let sql = "UPDATE main.epoch_ledger SET commits = commits + 1";

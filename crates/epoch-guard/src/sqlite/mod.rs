@@ -24,6 +24,7 @@ mod retention;
 mod schema;
 mod settings;
 mod statement;
+mod sweep;
 
 #[cfg(test)]
 mod tests;
@@ -32,12 +33,8 @@ pub use error::{GuardError, WriteError};
 pub use guard::SqliteGuard;
 #[cfg(feature = "ledger")]
 pub use ledger::{LedgerBatch, SqliteLedger};
-pub use refusals::RefusalRecord;
 pub use request::{Admitted, Presented, Write};
 pub use retention::{Forgetting, Retention, RetentionError};
-pub use settings::{
-    BUSY_TIMEOUT_MS, INTENT_AGE_MS_MAX, INTENTS_PER_SCOPE_MAX, OUTCOME_BYTES_MAX, REFUSALS_MAX,
-    SqliteSettings,
-};
+pub use settings::SqliteSettings;
 
 pub use crate::sqlite_format::ValueError;

@@ -6,31 +6,7 @@ use rusqlite::{Connection, Row, named_params};
 use super::error::GuardError;
 use super::schema;
 use super::statement::{execute, stored_ms};
-use crate::sqlite_format as sql;
-
-/// A recorded refusal. Holder, incarnation and epoch are set only if the certificate verified.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[cfg_attr(feature = "ledger", derive(serde::Serialize))]
-pub struct RefusalRecord {
-    /// When the refusal was recorded, in milliseconds since 1970, by the caller's clock.
-    pub at_ms: u64,
-    /// `write` or `barrier`.
-    pub operation: String,
-    /// The resource's scope.
-    pub scope: String,
-    /// The name of the stable reason, such as `EPOCH_SUPERSEDED`.
-    pub reason: String,
-    /// A message for people.
-    pub message: String,
-    /// The certificate's holder.
-    pub holder: Option<String>,
-    /// The certificate's incarnation.
-    pub incarnation: Option<String>,
-    /// The certificate's epoch.
-    pub epoch: Option<u64>,
-    /// The intent id of a write.
-    pub intent: Option<String>,
-}
+use crate::sqlite_format::{self as sql, RefusalRecord};
 
 /// The parts of a write or a barrier that are recorded if it is refused.
 #[derive(Debug, Clone, Copy)]

@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use epoch_core::{Certificate, Refusal, Scope};
 use rusqlite::{Connection, Row, Transaction, named_params};
 
 use super::error::GuardError;
 use super::guard::SqliteGuard;
 use super::schema;
-use super::statement::{execute, query_row, stored_ms};
+use super::statement::{execute, query_row};
 use crate::sqlite_format::{self as sql, INTENT_AGE_MS_MAX, ValueError};
 
 const CHANGE_STEP: &str = "change the retention";
@@ -185,46 +184,4 @@ fn commit_unless_early(
         Some(error) => Err(error),
         None => Ok(schema::commit(transaction)?),
     }
-}
-
-/// Raises the file's intent lifetime to this guard's, so that no other writer's sweep deletes this
-/// guard's intents early.
-pub(super) fn demand_intent_age(connection: &Connection, age_ms: u64) -> Result<(), GuardError> {
-    if age_ms == INTENT_AGE_MS_MAX {
-        return Ok(());
-    }
-    let age_ms = age_ms.clamp(1, sql::values::AGE_MS_MAX);
-    execute(connection, CHANGE_STEP, sql::DEMAND_INTENT_AGE, [age_ms]).map(drop)
-}
-
-/// Returns a refusal if the scope has no fence and the certificate is at or below a floor.
-pub(super) fn floor_refusal(
-    connection: &Connection,
-    scope: &Scope,
-    certificate: &Certificate,
-) -> Result<Option<Refusal>, GuardError> {
-    // If the certificate is for another scope, do not refuse it here. The fencing decision gives a
-    // clearer refusal for that case.
-    if certificate.scope() != scope {
-        return Ok(None);
-    }
-    let params = named_params! {
-        ":scope": scope.as_str(),
-        ":incarnation": certificate.incarnation().to_string(),
-        ":epoch": certificate.epoch().get(),
-    };
-    let refusal = |_: &Row<'_>| Ok(Refusal::forgotten(certificate.epoch()));
-    query_row(
-        connection,
-        "read the floor",
-        sql::IS_FORGOTTEN,
-        params,
-        refusal,
-    )
-}
-
-/// Deletes a bounded number of expired intents and unused scopes, of the whole file.
-pub(super) fn sweep(connection: &Connection, now_ms: u64) -> Result<(), GuardError> {
-    let step = "delete old intents and scopes";
-    execute(connection, step, sql::SWEEP, [stored_ms(now_ms)]).map(drop)
 }

@@ -1,11 +1,11 @@
 //! The bounds of a SQLite guard.
 
-pub use crate::sqlite_format::{INTENT_AGE_MS_MAX, OUTCOME_BYTES_MAX, REFUSALS_MAX};
+use crate::sqlite_format::{INTENT_AGE_MS_MAX, OUTCOME_BYTES_MAX, REFUSALS_MAX};
 
 /// How many intents are kept per scope by default: all, for their lifetime.
-pub const INTENTS_PER_SCOPE_MAX: u64 = i64::MAX.unsigned_abs();
+pub(super) const INTENTS_PER_SCOPE_MAX: u64 = i64::MAX.unsigned_abs();
 /// How long to wait for a busy database by default, in milliseconds.
-pub const BUSY_TIMEOUT_MS: u32 = 5_000;
+pub(super) const BUSY_TIMEOUT_MS: u32 = 5_000;
 
 /// The bounds of a guard.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,7 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use epoch_guard::document::{FenceDocument, FenceHeight};
+use epoch_guard::document::FenceDocument;
+use epoch_guard::repair::FenceHeight;
 
 use crate::git::records::Record;
 

@@ -14,7 +14,8 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 use epoch_core::{Certificate, ClusterId, Reason};
-use epoch_guard::document::{FenceDocument, FenceHeight, stored_name};
+use epoch_guard::document::{FenceDocument, stored_name};
+use epoch_guard::repair::FenceHeight;
 
 use super::error::PushError;
 use super::remote::{FenceTip, RemoteFence};

@@ -6,9 +6,8 @@
 use std::collections::BTreeSet;
 
 use epoch_core::Scope;
-use epoch_guard::document::{
-    FenceHeight, KeptFor, Prune, PruneCandidate, PruneVerdict, Pruned, Retention,
-};
+use epoch_guard::document::{KeptFor, Prune, PruneCandidate, PruneVerdict, Pruned, Retention};
+use epoch_guard::repair::FenceHeight;
 
 use super::fences::FoundFence;
 use super::{FenceRepository, ListedRefs, RefChange, UpkeepError};
