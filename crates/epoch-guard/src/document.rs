@@ -12,7 +12,7 @@
 //! losing raises a second document, the *notice*, which writers only read. A writer stops when the
 //! notice is above its own epoch.
 //!
-//! A [`Prune`] removes documents, and leaves a floor in the [`Retention`]. The floor applies to a
+//! A prune removes documents, and leaves a floor in the store's retention. The floor applies to a
 //! scope until the scope's first write, even if the scope already has a document. The reason is
 //! that "create if absent" succeeds again after a prune, so a barrier that was paused can create a
 //! fence that is too low. For the same reason, a first write does not use "create if absent". It
@@ -32,9 +32,12 @@ use epoch_core::{
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
+#[doc(hidden)]
 pub use self::intents::IntentDates;
 use self::intents::{DisplacedIntents, IntentClock, StoredIntent};
+#[doc(hidden)]
 pub use self::prune::{KeptFor, Prune, PruneCandidate, PruneVerdict, Pruned};
+#[doc(hidden)]
 pub use self::retention::{IntentLifetime, IntentLifetimeError, PrunedFloor, Retention};
 use crate::repair::FenceHeight;
 
@@ -50,6 +53,7 @@ const INTENTS_MAX: usize = 256;
 const ALL_INTENTS_MAX: usize = 100_000;
 /// From this try on, a caller that needs to raise the fence raises the notice first. The notice is
 /// a second document, which tells replaced writers to stop.
+#[doc(hidden)]
 pub const NOTICE_TRY: u64 = 3;
 /// A writer reads the notice only once in this many writes, because each read costs a request.
 const NOTICE_EVERY: u64 = 8;
@@ -60,6 +64,7 @@ const LABEL_CHARS_MAX: usize = 48;
 /// readable label and 128 bits of the scope's SHA-256. It has only `a-z`, `0-9` and `-`, so no file
 /// system treats two different names as the same.
 #[must_use]
+#[doc(hidden)]
 pub fn stored_name(scope: &Scope) -> String {
     let label = label(scope.as_str());
     let hash = hex::encode(&PayloadDigest::of(scope.as_str().as_bytes()).0[..16]);
@@ -88,6 +93,7 @@ pub(crate) fn is_stored_name(name: &str) -> bool {
 /// Returns a random pause to take after a failed try. The pause's upper bound doubles with each
 /// try, from 16 ms up to a second.
 #[must_use]
+#[doc(hidden)]
 pub fn backoff(try_number: u64) -> Duration {
     Duration::from_millis(fastrand::u64(..8 << try_number.min(7)))
 }
@@ -155,12 +161,14 @@ fn known_format<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
 ///
 /// # Errors
 /// Fails if the JSON is damaged, or has a later format.
+#[doc(hidden)]
 pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
     serde_json::from_str(&epoch_core::decode_text(bytes).map_err(serde_json::Error::custom)?)
 }
 
 /// An operation that a caller requests on a scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Action {
     /// Change the content.
     Write {
@@ -242,6 +250,7 @@ impl Denied {
 /// The decision on an action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Transition {
     /// The document to store before answering. It is also set for a refusal that raises the fence.
     pub next: Option<FenceDocument>,
@@ -425,6 +434,7 @@ impl FenceDocument {
     /// Returns this document with its fence lowered to `fresh`: see [`repair`](crate::repair).
     /// Returns `None` unless the fence is above `fresh`, and of the same scope and cluster.
     #[must_use]
+    #[doc(hidden)]
     pub fn replaced_by(&self, fresh: &Certificate) -> Option<Self> {
         let is_ahead = self.scope == *fresh.scope()
             && self.cluster == fresh.claims().cluster()
@@ -473,12 +483,14 @@ impl FenceDocument {
 
     /// Whether this certificate's grant has set the fence.
     #[must_use]
+    #[doc(hidden)]
     pub fn is_at(&self, certificate: &Certificate) -> bool {
         self.fence() == *certificate.fence()
     }
 
     /// Whether the next write must read the notice.
     #[must_use]
+    #[doc(hidden)]
     pub fn is_notice_due(&self) -> bool {
         self.revision % NOTICE_EVERY == NOTICE_EVERY - 1
     }

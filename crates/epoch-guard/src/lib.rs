@@ -6,7 +6,8 @@
 //!
 //! The feature `sqlite` is on by default. For PostgreSQL, enable `sqlx` or `tokio-postgres`. For
 //! buckets and folders, enable `object-store`. The feature `conformance` adds the suite that every
-//! guard must pass, and `ledger` the gateway's ledger of effects.
+//! guard must pass. The feature `ledger`, and everything that these pages hide, serve only epochd's own
+//! programs, and can change in any release.
 //!
 //! # Example
 //!
@@ -91,6 +92,7 @@ pub mod conformance;
 #[cfg(feature = "object-store")]
 pub mod document;
 #[cfg(feature = "ledger")]
+#[doc(hidden)]
 pub mod ledger;
 #[cfg(feature = "object-store")]
 pub mod object;
@@ -99,6 +101,7 @@ pub mod postgres;
 #[cfg(feature = "object-store")]
 #[doc(hidden)]
 pub mod proc_receive;
+#[doc(hidden)]
 pub mod repair;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;

@@ -38,7 +38,6 @@ pub use self::report::{Case, Report};
 pub use self::resource::{
     Answer, Change, Failure, KeptRefusal, Pause, Request, Resource, State, Write,
 };
-pub use self::vectors::VECTORS;
 
 /// How many interleavings a suite forces by default.
 pub const INTERLEAVINGS_DEFAULT: u64 = 1_000;

@@ -9,7 +9,7 @@ use super::issuer::SuiteIssuer;
 use super::resource::{Answer, Failure, Request, State};
 
 /// The decision vectors: a table of text whose header explains its columns.
-pub const VECTORS: &str = include_str!("../../vectors/decisions.txt");
+const VECTORS: &str = include_str!("../../vectors/decisions.txt");
 
 /// A scope that starts with a fence has already seen one write. This text is both the payload and
 /// the intent id of that write.

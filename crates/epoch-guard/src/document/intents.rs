@@ -91,6 +91,7 @@ impl DisplacedIntents {
     }
 }
 
+#[doc(hidden)]
 impl FenceDocument {
     /// Returns the dates of the intents, which a guard must store beside the JSON.
     #[must_use]

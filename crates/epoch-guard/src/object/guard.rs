@@ -311,6 +311,7 @@ impl ObjectGuard {
     /// Removes the contents that no pointer refers to, and that no running write can still commit.
     /// It sweeps one scope or all scopes. Contents that were replaced or deleted stay for `grace`,
     /// so that running downloads can finish.
+    #[doc(hidden)]
     pub async fn sweep(
         &self,
         scope: Option<&Scope>,
@@ -320,11 +321,13 @@ impl ObjectGuard {
     }
 
     /// Returns the lifetime of intents in this store, and the floors that prunes have left.
+    #[doc(hidden)]
     pub async fn retention(&self) -> Result<Retention, ObjectError> {
         retention::read(self.location.store()).await
     }
 
     /// Sets for how long intents are replayed, for all scopes and writers of this store.
+    #[doc(hidden)]
     pub async fn set_intent_age(&self, age: IntentLifetime) -> Result<(), ObjectError> {
         // Read first. The probe is a write, and if the bucket's name has a typo, some stores create that bucket.
         self.retention().await?;
@@ -340,11 +343,13 @@ impl ObjectGuard {
     /// repeated after a failure.
     ///
     /// Removing needs conditional deletes, which a guard from [`new`](Self::new) cannot send.
+    #[doc(hidden)]
     pub async fn prune(&self, prune: &Prune) -> Result<Pruned, ObjectError> {
         prune::run(&self.location, prune).await
     }
 
     /// Finds the fences and floors of `cluster` that are above `ceiling`. It reads every scope.
+    #[doc(hidden)]
     pub async fn ahead(
         &self,
         cluster: ClusterId,
@@ -357,6 +362,7 @@ impl ObjectGuard {
     /// after that call: see [`repair`](crate::repair). Objects, revisions and intents stay.
     ///
     /// Returns false if the fence has changed, or is not above `fresh`.
+    #[doc(hidden)]
     pub async fn replace_ahead(
         &self,
         found: &Ahead,

@@ -67,5 +67,7 @@ pub use self::pointer::{Listing, StoredObject};
 pub use self::reader::{Reader, Unfenced};
 pub use self::request::Write;
 pub use self::save::SavedFolder;
+#[doc(hidden)]
 pub use self::sweep::{GRACE_DEFAULT, Swept};
+#[doc(hidden)]
 pub use self::tree::draft_name;

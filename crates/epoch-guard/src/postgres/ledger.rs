@@ -50,6 +50,7 @@ fn call_json(call: &Call, matching: &Matching) -> String {
 }
 
 /// The ledger's operations. They need a role that was passed to the SQL function `allow_gateway`.
+#[doc(hidden)]
 impl PostgresGuard {
     /// Decides on a write or a barrier, raises the fence, and records an admitted call.
     ///

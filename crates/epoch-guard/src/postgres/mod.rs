@@ -31,13 +31,19 @@ pub use courier::BundleCourier;
 pub use driver::{Connection, Isolation, Transaction};
 pub use error::{GuardError, WriteError};
 pub use guard::PostgresGuard;
+#[doc(hidden)]
 pub use hosts::split_hosts;
 pub use install::install_sql;
-pub use operate::{FenceRecord, RefusalRecord};
+pub use operate::FenceRecord;
+#[doc(hidden)]
+pub use operate::RefusalRecord;
 pub use refusal::SqlRefusal;
 #[cfg(feature = "ledger")]
 pub(crate) use refusal::deserialize_reason;
 pub use request::{Admitted, Write};
-pub use schema::{Schema, SchemaError, VERSION};
+#[doc(hidden)]
+pub use schema::VERSION;
+pub use schema::{Schema, SchemaError};
 #[cfg(feature = "sqlx")]
+#[doc(hidden)]
 pub use with_sqlx::connect_options;

@@ -167,6 +167,7 @@ impl PostgresGuard {
     ///
     /// # Errors
     /// The guard is not installed, or PostgreSQL fails.
+    #[doc(hidden)]
     pub async fn refusals(
         &self,
         connection: &mut impl Connection,

@@ -35,6 +35,7 @@ impl Schema {
 
     /// Rewrites `sql`, which names the schema `epoch_guard`, for this schema.
     #[must_use]
+    #[doc(hidden)]
     pub fn apply(&self, sql: &str) -> String {
         sql.replace(DEFAULT_SCHEMA, &self.to_string())
     }

@@ -322,6 +322,7 @@ impl SqliteGuard {
     ///
     /// # Errors
     /// The tables are not installed, the database is locked, or SQLite fails.
+    #[doc(hidden)]
     pub fn refusals(connection: &Connection, limit: u64) -> Result<Vec<RefusalRecord>, GuardError> {
         schema::check(connection)?;
         refusals::latest(connection, limit)

@@ -32,6 +32,7 @@ mod tests;
 pub use error::{GuardError, WriteError};
 pub use guard::SqliteGuard;
 #[cfg(feature = "ledger")]
+#[doc(hidden)]
 pub use ledger::{LedgerBatch, SqliteLedger};
 pub use request::{Admitted, Presented, Write};
 pub use retention::{Forgetting, Retention, RetentionError};

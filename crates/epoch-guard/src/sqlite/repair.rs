@@ -26,6 +26,7 @@ const RESET_TIME: &str =
     WHERE (newest_incarnation, newest_epoch) > (?1, ?2)";
 const RESET_USES: &str = "UPDATE main.epoch_use SET used_at_ms = NULL WHERE used_at_ms > ?1 >> 10";
 
+#[doc(hidden)]
 impl SqliteGuard {
     /// Returns the fences and floors above `ceiling`. This writes nothing.
     ///

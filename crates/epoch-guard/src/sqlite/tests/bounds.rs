@@ -1,6 +1,7 @@
 //! The limits on recorded refusals and intents, and on the work of enforcing them.
 
 use super::*;
+use crate::sqlite_format::INTENT_AGE_MS_MAX;
 
 /// Returns whether the write was a replay.
 fn write_at(db: &mut TestDatabase, id: &str, now_ms: u64) -> bool {

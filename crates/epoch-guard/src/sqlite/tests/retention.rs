@@ -7,6 +7,7 @@ use epoch_core::{Certificate, Refusal};
 use super::jobs::{Jobs, PERIOD, PERIOD_MS};
 use super::*;
 use crate::sqlite_format as sql;
+use crate::sqlite_format::INTENT_AGE_MS_MAX;
 
 /// Asserts that both a barrier and a write are refused, and that neither of them creates a fence.
 #[track_caller]
