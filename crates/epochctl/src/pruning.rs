@@ -98,7 +98,7 @@ impl PruneArgs {
             .collect();
         Ok(Prune {
             prefix,
-            older_than: self.after,
+            after: self.after,
             is_dry_run: !self.yes,
             cluster: terms.cluster,
             incarnation,

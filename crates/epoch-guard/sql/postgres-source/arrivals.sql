@@ -87,7 +87,7 @@ BEGIN
     RETURN filled <> '{}';
 END $$;
 
--- Whether the table may have rows that are older than its trigger. A table that was created as a
+-- Whether the table may have rows from before its trigger. A table that was created as a
 -- partition of a protected table has no such rows. The query recognises that case in pg_attribute: the
 -- entries for a user column and for a system column were written by the same command. ATTACH PARTITION,
 -- in contrast, rewrites the entries of the user columns. A temporary table does not count: almost any

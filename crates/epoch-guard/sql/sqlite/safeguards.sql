@@ -14,7 +14,7 @@ SELECT protected.name FROM sqlite_master AS object CROSS JOIN epoch_protected AS
 WHERE protected.name = object.tbl_name GROUP BY protected.name
 HAVING max(object.type = 'table') AND sum(object.type = 'trigger' AND object.name GLOB 'epoch_protect_*') < 3;
 
--- This also records the new name of a renamed table, and a table that an older program has protected.
+-- This also records the new name of a renamed table, and a table that an earlier release has protected.
 CREATE TRIGGER epoch_admission_needs_triggers BEFORE INSERT ON epoch_admission
 BEGIN
     SELECT RAISE(ABORT, 'epoch guard: a protected table has lost its triggers, and the view epoch_unprotected names it; call protect again, or delete its row from epoch_protected (upgrade step "Protect a table that replaces another" in the changelog of 0.3.0)')

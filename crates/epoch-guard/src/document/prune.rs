@@ -27,7 +27,7 @@ pub struct Prune {
     pub prefix: String,
     /// Fences that were unused for longer than this are removed. With `None`, only expired intents
     /// are removed.
-    pub older_than: Option<Duration>,
+    pub after: Option<Duration>,
     /// Whether to report what would be pruned, without changing anything.
     pub is_dry_run: bool,
     /// The cluster whose fences are pruned. Fences of other clusters stay.
@@ -174,7 +174,7 @@ impl Prune {
         let mut trimmed = state.clone();
         trimmed.date_intents(used_s);
         trimmed.drop_intents_before(retention.oldest_live_s(self.now_s));
-        let cause = match self.older_than {
+        let cause = match self.after {
             None => KeptFor::IntentsOnly,
             Some(_) if found.has_objects => KeptFor::Objects,
             Some(age) if self.now_s.saturating_sub(used_s) <= age.as_secs() => KeptFor::RecentUse,

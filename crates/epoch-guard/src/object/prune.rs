@@ -45,7 +45,7 @@ pub(super) async fn run(location: &Location, prune: &Prune) -> ObjectResult<Prun
     folders.sort();
     if !prune.is_dry_run && !folders.is_empty() {
         location.probe(RETENTION_FOLDER).await?;
-        if prune.older_than.is_some() {
+        if prune.after.is_some() {
             location.probe_removal(RETENTION_FOLDER).await?;
         }
     }

@@ -34,7 +34,7 @@ fn prune_in(days: u32) -> Result<Prune> {
     let sample = certificate_for("jobs/", 1, 0)?;
     Ok(Prune {
         prefix: "jobs/".to_owned(),
-        older_than: Some(DAY),
+        after: Some(DAY),
         is_dry_run: false,
         cluster: sample.claims().cluster(),
         incarnation: sample.incarnation(),
@@ -241,7 +241,7 @@ async fn a_store_without_conditional_deletes_can_prune_only_intents() -> Result<
     assert_eq!(
         guard
             .prune(&Prune {
-                older_than: None,
+                after: None,
                 ..prune_in(8)?
             })
             .await?

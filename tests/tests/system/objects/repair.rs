@@ -51,7 +51,7 @@ async fn a_repair_replaces_forged_fences_notices_and_floors() -> Result<()> {
     // Only a prune that trusts the thief's incarnation makes a floor of its fence.
     let trusting = Prune {
         prefix: "jobs/".to_owned(),
-        older_than: Some(Duration::from_secs(1)),
+        after: Some(Duration::from_secs(1)),
         is_dry_run: false,
         cluster: shell.cluster.pin()?.cluster,
         incarnation: text(&rival.json("status").await?, "incarnation")?.parse()?,

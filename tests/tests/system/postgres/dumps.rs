@@ -1,13 +1,13 @@
 //! Each `tests/samples/guard-N.sql.gz` is a dump of a database whose guard a release installed, up
 //! to step N. This file upgrades the dumps. `gateway/dump.rs` uses the ledger of the newest.
 //!
-//! In each dump, the scope `reports/note` has a protected row, a fence and two intents. From step 18
-//! on, the prefix `jobs/` has a floor.
+//! In each dump, the scope `reports/note` has a protected row, a fence and an intent. From step 14
+//! on it has two intents, and from step 18 on, the prefix `jobs/` has a floor.
 
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_guard::postgres::VERSION;
+use epoch_guard::postgres::{Schema, VERSION, install_sql};
 use epoch_tests::command_line::run_offline;
 use epoch_tests::eventually;
 use epoch_tests::postgres::{Postgres, guard_sample};
@@ -108,5 +108,19 @@ async fn each_dump_is_upgraded_with_its_fences_intents_and_floors() -> Result<()
         let opened = opens_whole(step).await;
         opened.with_context(|| format!("the dump of step {step}"))?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tools (postgres): run scripts/test all"]
+async fn the_first_dump_is_upgraded_with_its_fence_and_intent() -> Result<()> {
+    let db = restore(6).await?;
+    let fences = db.value(FENCES).await?;
+    ensure!(fences.starts_with("reports/note "), "{fences}");
+    let script = install_sql(&Schema::default());
+    db.postgres.sql("db", &script).await?;
+    assert_eq!(db.value(FENCES).await?, fences);
+    let outcome = "SELECT convert_from(outcome, 'UTF8') FROM epoch_guard.intent";
+    assert_eq!(db.value(outcome).await?, "done");
     Ok(())
 }

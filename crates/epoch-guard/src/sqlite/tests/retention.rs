@@ -71,7 +71,7 @@ fn a_guards_own_lifetime_only_lengthens_the_files() {
 }
 
 #[test]
-fn a_write_completes_an_older_programs_tables_and_keeps_their_version() {
+fn a_write_completes_an_earlier_releases_tables_and_keeps_their_version() {
     let mut db = TestDatabase::new();
     db.connection = Connection::open_in_memory().unwrap();
     db.sql(sql::TABLES);

@@ -135,7 +135,7 @@ fn no_write_is_admitted_while_a_rebuilt_table_lacks_its_triggers() {
 }
 
 #[test]
-fn a_write_records_the_name_of_a_table_that_was_renamed_or_protected_by_an_older_program() {
+fn a_write_records_the_name_of_a_table_that_was_renamed_or_protected_by_an_earlier_release() {
     for (change, name) in [
         ("ALTER TABLE other RENAME TO renamed", "renamed"),
         ("DELETE FROM epoch_protected", "other"),
