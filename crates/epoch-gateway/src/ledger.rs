@@ -79,7 +79,7 @@ impl Ledger {
                 let entry = entry.clone();
                 let matching = matching.clone();
                 return committer
-                    .write(move |batch| batch.begin_matching(&entry, &matching))
+                    .write(move |batch| batch.begin(&entry, &matching))
                     .await;
             }
             Self::Postgres(pool) => pool,
@@ -87,7 +87,7 @@ impl Ledger {
         let input = (entry, matching);
         let begin = || {
             pool.run(&input, |guard, db, (entry, matching)| {
-                guard.begin_matching(db, entry, matching).boxed()
+                guard.begin_call(db, entry, matching).boxed()
             })
         };
         let begun = begin().await;

@@ -60,19 +60,6 @@ impl PostgresGuard {
         &self,
         connection: &mut impl Connection,
         entry: &Entry,
-    ) -> Result<Begun, GuardError> {
-        let matching = Matching::default();
-        Ok(self
-            .begin_matching(connection, entry, &matching)
-            .await?
-            .begun)
-    }
-
-    /// Like [`begin_call`](Self::begin_call), with a narrower rule for what counts as a retry.
-    pub async fn begin_matching(
-        &self,
-        connection: &mut impl Connection,
-        entry: &Entry,
         matching: &Matching,
     ) -> Result<Matched, GuardError> {
         let call = entry.call.as_ref().map(|call| call_json(call, matching));

@@ -10,7 +10,7 @@ use epoch_core::{CachedVerifier, PayloadDigest, Reason, Scope, SignedBundle, Tru
 use epoch_guard::conformance::{
     Answer, Failure, KeptRefusal, Pause, Request, Resource, State, Suite,
 };
-use epoch_guard::ledger::{Begun, Call, Entry, Finish, Finished, Outcome};
+use epoch_guard::ledger::{Begun, Call, Entry, Finish, Finished, Matching, Outcome};
 use epoch_guard::postgres::PostgresGuard;
 use epoch_guard::sqlite::{SqliteGuard, SqliteLedger};
 use parking_lot::Mutex;
@@ -52,13 +52,14 @@ fn now_ms() -> u64 {
 
 impl Ledger {
     fn begin(&mut self, entry: &Entry) -> Result<Begun, Failure> {
+        let matching = &Matching::default();
         match self {
-            Self::Postgres(guard, db, runtime) => {
-                Ok(runtime.block_on(guard.begin_call(db, entry))?)
-            }
+            Self::Postgres(guard, db, runtime) => Ok(runtime
+                .block_on(guard.begin_call(db, entry, matching))?
+                .begun),
             Self::Sqlite(ledger, _) => {
                 let mut batch = ledger.batch(true, now_ms)?;
-                Ok((batch.begin(entry)?, batch.commit()?).0)
+                Ok((batch.begin(entry, matching)?.begun, batch.commit()?).0)
             }
         }
     }

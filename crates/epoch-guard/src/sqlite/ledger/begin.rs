@@ -44,16 +44,7 @@ struct Found<'a> {
 
 impl LedgerBatch<'_> {
     /// Decides on a write or a barrier, raises the fence, and records an admitted call.
-    pub fn begin(&mut self, entry: &Entry) -> Result<Begun, GuardError> {
-        Ok(self.begin_matching(entry, &Matching::default())?.begun)
-    }
-
-    /// Like [`begin`](Self::begin), with a narrower rule for what counts as a retry.
-    pub fn begin_matching(
-        &mut self,
-        entry: &Entry,
-        matching: &Matching,
-    ) -> Result<Matched, GuardError> {
+    pub fn begin(&mut self, entry: &Entry, matching: &Matching) -> Result<Matched, GuardError> {
         let without_intent = |begun| Ok(Matched::from(begun));
         let db = &self.transaction;
         let scope = &entry.scope;

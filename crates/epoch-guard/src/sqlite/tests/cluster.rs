@@ -154,7 +154,10 @@ fn a_ledger_refuses_the_gateway_of_another_cluster() {
     };
     let mut ledger = SqliteLedger::open(&db.folder.path().join("content.db")).unwrap();
     let mut batch = ledger.batch(true, || NOW_MS).unwrap();
-    let begun = batch.begin(&barrier).unwrap();
+    let begun = batch
+        .begin(&barrier, &crate::ledger::Matching::default())
+        .unwrap()
+        .begun;
     batch.commit().unwrap();
     assert!(matches!(
         begun,

@@ -65,7 +65,7 @@ fn begin_as(
         }),
     };
     loop {
-        match batch.begin_matching(&entry, matching).unwrap().begun {
+        match batch.begin(&entry, matching).unwrap().begun {
             Begun::Unconfirmed { challenge, .. } => entry.confirmed = Some(challenge),
             begun => return (id, begun),
         }
