@@ -2,6 +2,7 @@
 //! refusals.
 
 use super::*;
+use crate::sqlite_format::RefusalRecord;
 
 #[test]
 fn installing_again_changes_nothing() {
