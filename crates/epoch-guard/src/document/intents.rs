@@ -17,8 +17,8 @@ use super::{
 /// Maps the revision of each of the latest intents to the time at which that intent took effect, in
 /// seconds since 1970.
 ///
-/// The stored document has no field for these dates, so a guard stores them beside the document's JSON. An
-/// intent without a date is live, and is dated when the document's next version is stored.
+/// The stored document has no field for these dates, so a guard stores them beside the document's
+/// JSON. An intent without a date is live, and is dated when the document's next version is stored.
 pub type IntentDates = BTreeMap<u64, u64>;
 
 /// The times of one decision.
