@@ -7,7 +7,6 @@ mod acquire;
 mod archive;
 mod audit;
 mod backup;
-mod bench;
 mod cluster;
 mod drill;
 mod explain;
@@ -157,10 +156,6 @@ pub(crate) enum CtlCommand {
     /// Inject faults, check the promises, and write a report.
     #[command(subcommand)]
     Drill(drill::DrillCommand),
-    /// Measure epochd on this machine, alone or beside etcd, and write a report.
-    ///
-    /// Starts three nodes of its own for each measurement. No other cluster is contacted.
-    Bench(Box<bench::BenchArgs>),
     /// Show the cluster's storage format, and which formats each node can read.
     Version {
         #[command(subcommand)]
@@ -193,10 +188,10 @@ pub(crate) fn execute(args: CtlArgs) -> CliResult<ExitCode> {
         .map_err(|error| CliError::local(format!("cannot start: {error}"), "try again"))?;
     let CtlArgs { globals, command } = args;
     // After an error, check whether the endpoint is a removed node. `status` checks that itself, and
-    // `cluster`, `drill` and `bench` may work with another cluster than the one at --endpoints.
+    // `cluster` and `drill` may work with another cluster than the one at --endpoints.
     let looks_for_removal = !matches!(
         command,
-        CtlCommand::Status | CtlCommand::Cluster(_) | CtlCommand::Drill(_) | CtlCommand::Bench(_)
+        CtlCommand::Status | CtlCommand::Cluster(_) | CtlCommand::Drill(_)
     );
     let result = match runtime.block_on(Box::pin(dispatch(&globals, command))) {
         Err(error) if looks_for_removal => {
@@ -234,7 +229,6 @@ async fn dispatch(cli: &Globals, command: CtlCommand) -> CliResult<ExitCode> {
         CtlCommand::Member(command) => command.run(cli).await?,
         CtlCommand::Backup(command) => command.run(cli).await?,
         CtlCommand::Drill(command) => return command.run(cli).await,
-        CtlCommand::Bench(args) => args.run(cli).await?,
         CtlCommand::Leader(command) => command.run(cli).await?,
         CtlCommand::Version { command } => cluster::version(cli, command).await?,
         CtlCommand::Verify(args) => args.run(cli).await?,

@@ -26,7 +26,7 @@
 //! | Cluster | `commands/cluster.rs` | `status`, `leader`, `version` |
 //! | | `commands/form.rs` | `cluster ticket` and `cluster form`, on top of [`epochctl_forming`] |
 //! | | `commands/member.rs`, `commands/backup.rs` | `member`; `backup` |
-//! | | `commands/drill.rs`, `commands/bench.rs` | `drill`; `bench` |
+//! | | `commands/drill.rs` | `drill` |
 //!
 //! # What commands share
 //!
@@ -50,7 +50,6 @@
 //! | | `not_granted.rs` | The messages of `run` and `acquire` for a scope that was not granted. |
 //! | Certificates | `chain.rs` | Trust bundles, from a file or from the cluster. |
 //! | | `writer.rs` | Finding and verifying the caller's own certificate. |
-//! | Local clusters | `local_run.rs` | The programs and the report's folder, for `drill run` and `bench`. |
 //! | Tests | `testing.rs` | Fixtures. |
 
 mod args;
@@ -63,7 +62,6 @@ mod files;
 mod git;
 mod handle_file;
 mod holder;
-mod local_run;
 mod not_granted;
 mod output;
 mod paging;

@@ -1,15 +1,9 @@
 # shellcheck shell=bash
 # Measures what the gateway costs: reads beside nginx as a bare proxy, writes on SQLite, and one client's latency.
 # Starts its own cluster, and nginx as the upstream. The ledger is under TMPDIR: keep that on a real disk.
-# Usage: scripts/bench --of gateway [--memory[=WRITES]] [ROUNDS [SECONDS]]
-# It prints medians of ROUNDS (3), with SECONDS (5) for each measurement. With --memory, it then keeps
-# writing up to WRITES (a million), and prints the gateway's resident memory.
+# Usage: scripts/bench --of gateway [ROUNDS [SECONDS]]
+# It prints medians of ROUNDS (3), with SECONDS (5) for each measurement.
 set -euo pipefail
-memory_writes=0
-case ${1:-} in
---memory) memory_writes=1000000 && shift ;;
---memory=*) memory_writes=${1#*=} && shift ;;
-esac
 rounds=${1:-3} seconds=${2:-5} connections=64
 upstream=127.0.0.1:7730 proxy=127.0.0.1:7731 gateway=127.0.0.1:7732
 
@@ -51,7 +45,6 @@ start cluster 'the cluster is ready' "$epochd" dev --client-port 7700 --peer-por
 "$epoch_gateway" init --ledger "$work/ledger.db" >/dev/null
 start gateway 'the gateway is listening' "$epoch_gateway" --listen $gateway --upstream http://$upstream \
     --scope '{path}' --ledger "$work/ledger.db" --pin "$("$epochctl" key pin --root epochd-data/root-key.json)"
-gateway_pid=$!
 
 session=$("$epochctl" session open --holder bench --ttl 1h -o json | jq -r .session_id)
 for scope in $(seq $connections); do
@@ -127,12 +120,6 @@ echo "one client's write: $(median %.3f '$2' single) ms; direct $(median %.3f '$
     "added beyond two flushes $(median %.3f '$2 - $5 - 2 * $7' single direct flush) ms"
 
 written() { awk '{ sum += $3 } END { printf "%d", sum }' writes single; }
-while (($(written) < memory_writes)); do measure writes write $connections $gateway; done
 forwarded=$(curl -fsS --noproxy '*' http://$gateway/.epoch/metrics |
     awk '$1 == "epoch_gateway_writes_total{result=\"done\"}" { print $2 }')
 ((forwarded >= $(written))) || fail "only $forwarded of $(written) writes were forwarded"
-if ((memory_writes > 0)); then
-    awk -v writes="$(written)" '{ mib[$1] = $2 / 1024 } END {
-        printf "resident after %d writes: %.1f MiB; peak %.1f MiB\n", writes, mib["VmRSS:"], mib["VmHWM:"]
-    }' "/proc/$gateway_pid/status"
-fi

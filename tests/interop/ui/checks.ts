@@ -1,36 +1,7 @@
 // Measurements of a page in the browser.
 
 import axe from 'axe-core';
-import type { Browser, Page } from 'playwright-core';
-
-interface TraceEvent {
-  name: string;
-  pid: number;
-  tid: number;
-  /** Elapsed and CPU time, in microseconds. */
-  dur?: number;
-  tdur?: number;
-  args?: { name?: string };
-}
-
-export interface Tasks {
-  count: number;
-  longestMs: number;
-  /** The longest task's CPU time. It is far below `longestMs` if the machine was busy with something else. */
-  longestCpuMs: number;
-}
-
-/** The tasks on the page's main thread during `work`, from Chromium's own trace. */
-export async function tasksDuring(browser: Browser, page: Page, work: () => Promise<unknown>): Promise<Tasks> {
-  await browser.startTracing(page, { categories: ['disabled-by-default-devtools.timeline'] });
-  await work();
-  const trace = JSON.parse((await browser.stopTracing()).toString()) as { traceEvents: TraceEvent[] };
-  const thread = (event: TraceEvent) => `${event.pid}/${event.tid}`;
-  const main = new Set(trace.traceEvents.filter((it) => it.args?.name === 'CrRendererMain').map(thread));
-  const tasks = trace.traceEvents.filter((it) => it.name === 'RunTask' && main.has(thread(it)));
-  const longest = (time: 'dur' | 'tdur') => tasks.reduce((most, it) => Math.max(most, it[time] ?? 0), 0) / 1000;
-  return { count: tasks.length, longestMs: longest('dur'), longestCpuMs: longest('tdur') };
-}
+import type { Page } from 'playwright-core';
 
 /** The uncompressed bytes of the document as it is now, and of the files that it has loaded. */
 export function pageBytes(page: Page): Promise<number> {

@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Cluster } from './cluster.js';
 
 export const SCOPES = 10_000;
-export const EVENTS_PER_SECOND = process.env.UI_MEASURE ? 100 : 10;
+const EVENTS_PER_SECOND = 10;
 /** A scope that contains HTML markup, and a long run of characters without a place to break the line. */
 export const HOSTILE_SCOPE = `x/<img src=x onerror=alert(1)><script>alert(2)</script>${'w'.repeat(457)}`;
 export const ODD_SCOPES = ['..', 'x/../ a+b?c=%2F&page=#d ', 'שלום/עולם-1', HOSTILE_SCOPE];
@@ -45,7 +45,6 @@ export async function fill(cluster: Cluster): Promise<void> {
 
 /** Acquires and releases scopes that sort first, so that every row of the first page moves. */
 export class Churn {
-  events = 0;
   private isStopped = false;
   private readonly workers: Promise<void>[];
 
@@ -60,15 +59,12 @@ export class Churn {
 
   private async work(worker: number): Promise<void> {
     const session_id = await open(this.cluster, `agent-${worker}`);
-    // Run 5 % faster than the target, so that the measured rate does not fall just below the target.
-    const periodMs = (0.95 * 1000 * WORKERS) / EVENTS_PER_SECOND;
+    const periodMs = (1000 * WORKERS) / EVENTS_PER_SECOND;
     let due = performance.now() + (worker / WORKERS) * 2 * periodMs;
     const event = async <T>(path: string, body: object) => {
       await sleep(Math.max(0, due - performance.now()));
       due += periodMs;
-      const reply = await this.cluster.call<T>(path, { session_id, ...body });
-      this.events++;
-      return reply;
+      return this.cluster.call<T>(path, { session_id, ...body });
     };
     for (let request_id = 1; !this.isStopped; request_id++) {
       const scope = `agents/task-${request_id % 7}-${worker}`;

@@ -6,17 +6,15 @@ import { readFileSync } from 'node:fs';
 import type { Page } from 'playwright-core';
 
 import { DESKTOP, browser, failures, incidents, signIn, signOut, step, untilLive, visit } from './browser.js';
-import { flaws, pageBytes, tasksDuring, updates } from './checks.js';
+import { flaws, pageBytes, updates } from './checks.js';
 import { Cluster, setting, until } from './cluster.js';
 import { foreignSteps } from './foreign.js';
-import { Churn, EVENTS_PER_SECOND, HOSTILE_SCOPE, ODD_SCOPES, SCOPES, fill } from './load.js';
+import { Churn, HOSTILE_SCOPE, ODD_SCOPES, SCOPES, fill } from './load.js';
 import { proxyFor } from './proxy.js';
 import { signInSteps } from './sign-in.js';
 import { LONG_HOLDER, STORY, STORY_SCOPE, playStory } from './story.js';
 
-const TASK_MS_MAX = 50;
 const PAGE_BYTES_MAX = 200_000;
-const MEASURED_UPDATES = 30;
 const PHONE = { width: 360, height: 740 };
 /** The last two views cover each size and each colour scheme once. Only a run with EPOCHD_LONG=1 uses all views. */
 const VIEWS = [
@@ -75,32 +73,6 @@ await step(`with ${SCOPES} scopes, it is small`, async () => {
   assert(Number(held.replaceAll(',', '')) >= SCOPES, 'too few scopes');
   assert((await pageBytes(page)) < PAGE_BYTES_MAX, 'the page is too large');
 });
-
-/** Measures the page's speed. Only `scripts/bench --of page` runs this, since times on a busy machine mean little. */
-async function measure(): Promise<void> {
-  const [start, before] = [performance.now(), churn.events];
-  // During a navigation, the browser's other processes compete for the cores, whatever the page
-  // contains. Loading an empty page measures that overhead. Because of it, a page load is judged by
-  // CPU time. Updates are judged by elapsed time.
-  const empty = await visit(home);
-  await empty.route('**/ui', (route) => route.fulfill({ contentType: 'text/html', body: '' }));
-  const emptyLoad = await tasksDuring(browser, empty, () => empty.reload());
-  await empty.close();
-  const load = await tasksDuring(browser, page, () => page.reload().then(() => updates(page, 1)));
-  const live = await tasksDuring(browser, page, () => updates(page, MEASURED_UPDATES));
-  const rate = ((churn.events - before) * 1000) / (performance.now() - start);
-  const bytes = await pageBytes(page);
-  console.log(`        Chromium ${browser.version()}`);
-  console.log(`        ${SCOPES} scopes, ${rate.toFixed(0)} events a second, page of ${bytes} bytes`);
-  for (const [name, tasks] of [['an empty page', emptyLoad], ['a load', load], [`${MEASURED_UPDATES} updates`, live]] as const) {
-    console.log(`        ${name}: longest of ${tasks.count} tasks ${tasks.longestMs} ms, most CPU time ${tasks.longestCpuMs} ms`);
-  }
-  assert(rate >= EVENTS_PER_SECOND, 'the load fell behind: is the machine busy?');
-  assert(load.longestCpuMs <= TASK_MS_MAX, 'a task of the load took too long');
-  assert(live.longestMs <= TASK_MS_MAX, 'a task took too long; if its CPU time is low, the machine is busy');
-}
-
-if (process.env.UI_MEASURE) await step(`with ${EVENTS_PER_SECOND} events a second, it is smooth`, measure);
 
 await step('typed text and the focus survive updates', async () => {
   await page.getByLabel('Prefix').pressSequentially('bill');
@@ -274,14 +246,6 @@ await step('nothing was blocked or thrown, and each check catches a planted bug'
     const flawed = `<img src="/ui/icon.svg" onload="1"><pre>${'w'.repeat(200_000)}</pre>`;
     document.body.insertAdjacentHTML('beforeend', flawed);
   };
-  const block = () =>
-    new Promise<void>((resolve) =>
-      setTimeout(() => {
-        for (const end = performance.now() + 60; performance.now() < end; );
-        setTimeout(resolve);
-      }),
-    );
-  assert((await tasksDuring(browser, page, () => page.evaluate(block))).longestMs > TASK_MS_MAX);
   await page.evaluate(plant);
   assert((await pageBytes(page)) > PAGE_BYTES_MAX);
   assert.match((await flaws(page)).join(), /image-alt.*too-wide/);

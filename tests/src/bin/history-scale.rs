@@ -1,16 +1,15 @@
-//! Fills a cluster's history, and measures its memory, its disk and searches. Starts its own cluster,
+//! Fills a cluster's history, and measures its memory and its disk. Starts its own cluster,
 //! from `EPOCHD_BIN` if that is set. `scripts/bench --of history` runs it.
 
 use std::cell::Cell;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::Parser;
 use epoch_client::Client;
 use epoch_proto::v1::{AcquireManyRequest, CloseRequest};
-use epoch_tests::clock::{boot, since};
-use epoch_tests::cluster::{Cluster, array};
+use epoch_tests::cluster::Cluster;
 use epoch_tests::{folder, scale};
-use epochd_history::{Hash, start_ms};
+use epochd_history::Hash;
 use futures::future::try_join_all;
 
 #[derive(Debug, Parser)]
@@ -18,9 +17,6 @@ struct ScaleArguments {
     /// Entries of the history: two for each grant.
     #[arg(long, default_value_t = 10_000_000)]
     events: u64,
-    /// The cluster's format. With 2, the same load runs without a history.
-    #[arg(long, default_value_t = 3)]
-    format: u8,
     /// The limit on the size of each node's history.
     #[arg(long, default_value = "1GiB")]
     max_bytes: String,
@@ -28,7 +24,8 @@ struct ScaleArguments {
 
 const NAMES: u64 = 1_000_000;
 const SCOPES_PER_SESSION: u64 = 64;
-const SEARCHES: u64 = 21;
+/// How often the sizes are shown.
+const PARTS: u64 = 20;
 
 /// The scope of a grant. Its name is as long and as random as a UUID.
 fn scope(grant: u64) -> String {
@@ -41,9 +38,8 @@ fn scope(grant: u64) -> String {
     )
 }
 
-/// Opens session `number`, acquires its scopes, and closes it. Returns the epoch of the first
-/// scope.
-async fn hold_briefly(client: &Client, number: u64) -> Result<u64> {
+/// Opens session `number`, acquires its scopes, and closes it.
+async fn hold_briefly(client: &Client, number: u64) -> Result<()> {
     let session_id = scale::open(client, &format!("worker-{}", number % 50)).await?;
     let first = number * SCOPES_PER_SESSION;
     let request = AcquireManyRequest {
@@ -52,29 +48,23 @@ async fn hold_briefly(client: &Client, number: u64) -> Result<u64> {
         request_id: 1,
         ..AcquireManyRequest::default()
     };
-    let epoch = client.acquire_many(request).await?.grants[0].epoch;
+    client.acquire_many(request).await?;
     client.close(CloseRequest { session_id }).await?;
-    Ok(epoch)
+    Ok(())
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let arguments = ScaleArguments::parse();
-    let mut cluster = Cluster::init_as(&["--format", &arguments.format.to_string()])?;
+    let mut cluster = Cluster::init()?;
     cluster.arguments = vec!["--history-max-bytes".into(), arguments.max_bytes];
     cluster.start_all().await?;
     let client = cluster.library_client()?;
     let next = Cell::new(0);
     let sessions = arguments.events.div_ceil(2 * SCOPES_PER_SESSION);
-    let mut samples = Vec::new();
-    for part in 1..=SEARCHES {
-        let number = next.replace(next.get() + 1);
-        samples.push((
-            scope(number * SCOPES_PER_SESSION),
-            hold_briefly(&client, number).await?,
-        ));
+    for part in 1..=PARTS {
         let work = async |_| {
-            while next.get() < sessions * part / SEARCHES {
+            while next.get() < sessions * part / PARTS {
                 hold_briefly(&client, next.replace(next.get() + 1)).await?;
             }
             anyhow::Ok(())
@@ -84,10 +74,6 @@ async fn main() -> Result<()> {
             &cluster,
             &format!("{} events", next.get() * 2 * SCOPES_PER_SESSION),
         )?;
-    }
-    if arguments.format >= 3 {
-        search(&cluster, &samples).await?;
-        show_sizes(&cluster, "after the searches")?;
     }
     cluster.unharmed()
 }
@@ -100,37 +86,5 @@ fn show_sizes(cluster: &Cluster, when: &str) -> Result<()> {
         disk.push(folder::bytes(&cluster.folder(id).join("history")).unwrap_or(0) >> 20);
     }
     println!("{when}: memory {memory:?} MiB, history {disk:?} MiB");
-    Ok(())
-}
-
-/// Times whole `epochctl` processes.
-async fn search(cluster: &Cluster, samples: &[(String, u64)]) -> Result<()> {
-    for flag in ["--limit", "--at", "--epoch"] {
-        let mut times = Vec::new();
-        let mut found = 0;
-        for (scope, epoch) in samples {
-            let value = match flag {
-                "--limit" => 100,
-                "--at" => start_ms(*epoch, u64::MAX),
-                _ => *epoch,
-            };
-            let begun = boot();
-            let ran = cluster
-                .epochctl(&["-o", "json", "history", scope, flag, &value.to_string()])
-                .await?;
-            times.push(since(begun));
-            // If the requested time has been pruned from the history, the search fails, which
-            // counts as 0 grants.
-            found += ran
-                .json()
-                .and_then(|page| Ok(array(&page, "grants")?.len()))
-                .unwrap_or(0);
-        }
-        ensure!(found > 0, "{flag} has found nothing");
-        times.sort();
-        let median = times[times.len() / 2];
-        let slowest = times[times.len() - 1];
-        println!("history SCOPE {flag}: median {median:?}, slowest {slowest:?}, {found} grants");
-    }
     Ok(())
 }

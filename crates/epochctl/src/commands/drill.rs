@@ -1,6 +1,7 @@
 //! `drill`: lists and runs drills, and checks their recordings. The help and the messages call a
 //! recording a history.
 
+mod host;
 mod resource;
 mod results;
 mod run;

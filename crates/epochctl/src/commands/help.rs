@@ -30,7 +30,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Operate the cluster (for operators)",
         &[
-            "cluster", "member", "leader", "backup", "version", "revoke", "task", "drill", "bench",
+            "cluster", "member", "leader", "backup", "version", "revoke", "task", "drill",
         ],
     ),
     (

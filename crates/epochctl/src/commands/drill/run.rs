@@ -17,12 +17,12 @@ use epochctl_drill::{CredentialFile, DRILLS, Drill, NotRun, RunningCluster, Sett
 use indicatif::ProgressBar;
 use tokio_util::sync::CancellationToken;
 
+use super::host::{create_folder, find_epochd, require_linux, unwritable};
 use super::resource::ResourceArgs;
 use super::results::Results;
 use crate::args::Globals;
 use crate::escape;
 use crate::exit::{CliError, CliResult};
-use crate::local_run::{create_folder, find_program, unwritable};
 use crate::output::{joined, progress_bar, remark};
 
 /// The longest `--prefix`. It leaves room, within a scope's 512 bytes, for the names that drills
@@ -251,7 +251,7 @@ fn refuse_unfit(drills: &[&Drill], why_unfit: impl Fn(&Drill) -> Option<String>)
 
 impl DrillRunArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
-        crate::local_run::require_linux("drill run")?;
+        require_linux()?;
         let drills = chosen(&self.names, self.running.cluster)?;
         let named = drills.iter().filter(|(_, is_named)| *is_named);
         let named: Vec<_> = named.map(|(drill, _)| *drill).collect();
@@ -271,7 +271,7 @@ impl DrillRunArgs {
             refuse_unfit(&named, Drill::unfit_for_running)?;
             self.running.target(cli, &named, prefix)?
         } else {
-            Target::Own(find_program("epochd", self.epochd)?)
+            Target::Own(find_epochd(self.epochd)?)
         };
         refuse_unfit(&named, |drill| drill.unfit_for(&target))?;
         let bar = progress_bar("{spinner} {bar:30} {pos}/{len} {elapsed} {prefix}\n  {wide_msg}");
@@ -282,7 +282,7 @@ impl DrillRunArgs {
             seed: self.seed.unwrap_or_else(|| fastrand::u32(..).into()),
             clients: self.clients.into(),
             rounds: self.rounds,
-            folder: create_folder("drill", self.out)?,
+            folder: create_folder(self.out)?,
             on_step: Arc::new(move |step| steps.set_message(escape::line(step))),
             interrupt: CancellationToken::new(),
         };
