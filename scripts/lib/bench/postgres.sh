@@ -8,8 +8,8 @@ fences=${1:-0} rounds=${2:-7} seconds=${3:-3}
 source "$(dirname "$0")/guarded-database.sh"
 EPOCHCTL_SESSION=$(epochctl session open --holder bench --ttl 5m -o json | jq -r .session_id)
 export EPOCHCTL_SESSION
-# Protect the rows before acquiring the grants, because the guard challenges a grant that is older than
-# the protection.
+# Protect the rows before acquiring the grants, because the guard challenges a grant that was issued
+# before the protection.
 psql -XAtq -v ON_ERROR_STOP=1 <<'SQL'
 CREATE TABLE bare (id integer PRIMARY KEY, body bigint) WITH (fillfactor = 70);
 CREATE TABLE guarded (LIKE bare INCLUDING ALL) WITH (fillfactor = 70);
