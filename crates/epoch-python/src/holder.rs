@@ -53,8 +53,7 @@ impl HolderName {
         let principal = match client.who_am_i(v1::WhoAmIRequest {}).await {
             Ok(caller) => caller.principal.filter(|_| !caller.open),
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable(_)) => return Err(error),
-            // If this call is refused, use no prefix. Either the node is too old to have the call,
-            // or opening the session will report the cause.
+            // If this call is refused, use no prefix. Opening the session will report the cause.
             Err(_) => None,
         };
         let prefixed = principal.and_then(|who| format!("{who}/{}", self.plain).parse().ok());

@@ -59,7 +59,7 @@ impl ClientTrust {
         self.adopt(&chain.bundles, &chain.statements)
     }
 
-    /// Adopts a chain, unless it is older than the adopted one. After an error, nothing has changed.
+    /// Adopts a chain, unless it precedes the adopted one. After an error, nothing has changed.
     pub(crate) fn adopt(
         &mut self,
         chain: &[SignedBundle],
@@ -67,7 +67,7 @@ impl ClientTrust {
     ) -> Result<(), TrustError> {
         let newest = chain.last().ok_or(TrustError::EmptyChain)?.bundle();
         let adopted = self.bundles.last().map(SignedBundle::bundle);
-        // With pins, `Trust` decides what is older. A holder of a replaced root key can sign any
+        // With pins, `Trust` decides which is later. A holder of a replaced root key can sign any
         // rank, and that must not shut out the chain of a later pin.
         if self.pinned.is_none() && adopted.is_some_and(|adopted| newest.rank() < adopted.rank()) {
             return Ok(());

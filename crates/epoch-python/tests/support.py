@@ -19,6 +19,8 @@ import epochd
 #: The time-out of each step, in seconds. A step that takes this long has hung.
 PATIENCE = 60
 IS_LONG = os.environ.get("EPOCHD_LONG") == "1"
+#: The version of the PostgreSQL guard in epochd 0.2.0.
+LAST_RELEASES_GUARD = 21
 TESTS = Path(__file__).parent
 EXAMPLES = TESTS.parents[1] / "epochd/docs/examples"
 
@@ -41,7 +43,7 @@ def epochctl(*arguments: str) -> Any:
 
 
 def guard_sql(version: int | None = None) -> str:
-    """Returns the script that installs the PostgreSQL guard, or the guard of an older version."""
+    """Returns the script that installs the PostgreSQL guard, by default today's."""
     if version is None:
         return str(epochctl("guard", "sql")["sql"])
     sample = TESTS.parents[2] / "tests/samples/guard-steps.sql.gz"

@@ -17,7 +17,7 @@ import psycopg
 import pytest
 from databases import POSTGRES, Database, done, entered
 from job_site import Site
-from support import epochctl, former_grant, in_event_loop, until
+from support import LAST_RELEASES_GUARD, epochctl, former_grant, in_event_loop, until
 from test_postgres import install
 from test_trust import retire_signer
 
@@ -72,7 +72,7 @@ def prepared(
     )
     with Site(tmp_path_factory.mktemp("courier")) as site:
         site.start_cluster(3)
-        install(admin_url, 18)
+        install(admin_url, LAST_RELEASES_GUARD)
         owner = site.enter_context(psycopg.connect(admin_url, autocommit=True))
         # Set `skew` to 0, because the guard challenges grants made within `skew` of its first use.
         owner.execute("SELECT epoch_guard.allow('app'), epoch_guard.configure('skew', '0')")

@@ -23,7 +23,15 @@ import sqlalchemy
 from databases import POSTGRES, Database, done, entered, insert
 from psycopg.rows import dict_row
 from sqlalchemy.orm import DeclarativeBase, mapped_column
-from support import PATIENCE, former_grant, holder_of, in_event_loop, revoke, until
+from support import (
+    LAST_RELEASES_GUARD,
+    PATIENCE,
+    former_grant,
+    holder_of,
+    in_event_loop,
+    revoke,
+    until,
+)
 from test_commits import Gate, gate, losing
 from test_postgres import install
 
@@ -150,7 +158,7 @@ def test_a_grants_first_and_later_writes_take_one_round_trip(
     autocommit: bool,
     is_step: bool,
 ) -> None:
-    install(empty_url, 18)
+    install(empty_url, LAST_RELEASES_GUARD)
     with psycopg.connect(empty_url, autocommit=True, row_factory=dict_row) as db:
         # Set `skew` to 0, because the guard challenges grants made within `skew` of the server's
         # start.
@@ -394,15 +402,6 @@ def test_open_transactions_count_as_for_a_block(
             g.execute(db, "SELECT")
         with g.transaction(other), pytest.raises(epochd.UsageError, match="would wait for it"):
             g.execute(db, "SELECT")
-
-
-@pytest.mark.parametrize("step", [6, 14])
-def test_an_older_guard_takes_a_transaction(
-    client: epochd.Client, empty_url: str, scope: str, step: int
-) -> None:
-    install(empty_url, step)
-    with psycopg.connect(empty_url) as db, client.grant(scope) as g:
-        assert [g.execute(db, "SELECT").revision for _ in range(2)] == [1, 2]
 
 
 def test_the_scope_is_kept_until_the_commit(

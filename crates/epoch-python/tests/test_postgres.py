@@ -19,7 +19,7 @@ import pytest
 import sqlalchemy
 from databases import BOUND, POOLED, POSTGRES, Database, done, engine_of, entered
 from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, scoped_session, sessionmaker
-from support import former_grant, guard_sql, in_event_loop, revoke, until
+from support import LAST_RELEASES_GUARD, former_grant, guard_sql, in_event_loop, revoke, until
 
 import epochd
 from epochd._drivers import is_disconnect
@@ -169,18 +169,35 @@ def test_a_session_with_several_engines_is_admitted_by_its_connection(
         assert session.get_one(Report, report_id).body == "bound"
 
 
-@pytest.mark.parametrize("step", [6, 14])
-def test_an_older_guard_still_admits_and_refuses(
-    client: epochd.Client, empty_url: str, scope: str, step: int
+def test_the_guard_of_the_last_release_admits_and_refuses(
+    client: epochd.Client, empty_url: str, scope: str
 ) -> None:
     old = former_grant(client, scope)
-    install(empty_url, step)
+    install(empty_url, LAST_RELEASES_GUARD)
     with psycopg.connect(empty_url, autocommit=True) as db, client.grant(scope) as g:
         with g.transaction(db) as admission:
             assert admission.revision == 1
         with pytest.raises(epochd.Superseded) as refused:
             old.advance(db)
     assert refused.value.recorded
+
+
+# Version 14 lacks a function that the package calls. Version 18 has all, and refuses by itself.
+@pytest.mark.parametrize("version", [14, 18])
+def test_a_guard_before_the_last_release_is_refused_until_its_upgrade(
+    client: epochd.Client, empty_url: str, scope: str, version: int
+) -> None:
+    def transact() -> None:
+        with g.transaction(db):
+            pass
+
+    install(empty_url, version)
+    with psycopg.connect(empty_url, autocommit=True) as db, client.grant(scope) as g:
+        for call in (transact, lambda: g.advance(db), lambda: g.execute(db, "SELECT")):
+            with pytest.raises(epochd.NotReady, match=r"guard install.*0\.2\.0.*upgrade step"):
+                call()
+        db.execute(guard_sql().encode())
+        assert g.execute(db, "SELECT").revision == 1
 
 
 @pytest.mark.parametrize("database", POSTGRES, indirect=True)
@@ -227,13 +244,13 @@ async def test_a_terminated_session_is_told_from_other_errors(database: Database
         gc.collect()
 
 
-def test_one_grant_writes_to_a_current_guard_and_to_one_of_step_6_in_turn(
+def test_one_grant_writes_to_two_databases_in_turn(
     client: epochd.Client, database_url: str, empty_url: str, scope: str
 ) -> None:
-    install(empty_url, 6)
-    with psycopg.connect(database_url) as new, psycopg.connect(empty_url) as old:
+    install(empty_url)
+    with psycopg.connect(database_url) as one, psycopg.connect(empty_url) as other:
         with client.grant(scope) as g:
-            revisions = [g.admit(db).revision for db in (new, old, new, old)]
+            revisions = [g.admit(db).revision for db in (one, other, one, other)]
         assert revisions == [1, 1, 2, 2]
 
 
@@ -264,7 +281,8 @@ async def test_a_first_call_is_one_statement_unless_it_waits_and_then_it_has_no_
         Each entry has the called function, and whether the certificate was logged. The function is
         empty for the statement that only stores the certificate.
         """
-        entries = [e for e in log.read().split("LOG: ") if re.match(".*execute (?s:.*)guard", e)]
+        own = re.compile(r".*execute (?s:.*)(guard|epochd\.certificate)")
+        entries = [e for e in log.read().split("LOG: ") if own.match(e)]
         return [("".join(re.findall(r"FROM \S+guard\W+(\w+)", e)), "'eyJ" in e) for e in entries]
 
     async def write(g: epochd.Grant) -> None:

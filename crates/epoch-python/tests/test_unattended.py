@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 import importlib
 import os
 import random
@@ -21,8 +20,8 @@ import pytest
 from servers import PROTECT, TABLE, Server, Servers
 from support import (
     IS_LONG,
+    LAST_RELEASES_GUARD,
     PATIENCE,
-    TESTS,
     Workers,
     epochctl,
     former_grant,
@@ -33,7 +32,6 @@ from support import (
 
 import epochd
 
-SAMPLE = TESTS.parents[2] / "tests/samples/guard-6.sql.gz"
 COPIES = ["standby", "base_backup", "dump", "logical_replica"]
 
 
@@ -125,8 +123,7 @@ def test_a_certificate_issued_after_the_event_needs_no_answer(servers: Servers, 
     grant = acquire(scope)
     server.crash().start()
     fresh = certify(grant)
-    # needs_bundles() is true for the old certificate. That makes a client written for version 6 of
-    # the guard's schema fetch a fresh certificate.
+    # needs_bundles() is true for the old certificate. That makes a client fetch a fresh one.
     needs = "SELECT epoch_guard.needs_bundles('{}')"
     assert server.sql(needs.format(grant["certificate"]), "app") == [(True,)]
     assert server.sql(needs.format(fresh), "app") == [(False,)]
@@ -285,25 +282,7 @@ def test_backups_keep_working_and_their_grants_stay(servers: Servers) -> None:
                 server.sql(f"DELETE FROM epoch_guard.{table}", "everything")
 
 
-def test_a_stored_guard_of_step_6_upgrades_whole(servers: Servers) -> None:
-    server = servers.empty(managed=False)
-    (server.folder / "sample.sql").write_bytes(gzip.decompress(SAMPLE.read_bytes()))
-    server.run("psql", "-qvON_ERROR_STOP=1", "-f", "sample.sql", server.url("test"))
-    tables = [f"TABLE epoch_guard.{name}" for name in ("fence", "intent", "refusal", "config")]
-    stored = [server.sql(table, "test") for table in tables]
-    assert stored[0] and stored[1]
-    server.sql(guard_sql(), "test")
-    # The upgrade changes only one value: intents_per_scope goes from its old default to unlimited.
-    (config,) = stored[3]
-    at = config.index(10_000)
-    stored[3] = [(*config[:at], 2**63 - 1, *config[at + 1 :])]
-    assert [server.sql(table, "test") for table in tables] == stored
-    # The guard treats a restored dump as a copy that may lack fences, whichever version of the
-    # guard's schema the dump has.
-    assert "may lack fences" in str(server.sql("SELECT epoch_guard.problems()", "test"))
-
-
-def test_a_guard_of_step_6_upgrades_under_load(
+def test_the_guard_of_the_last_release_upgrades_under_load(
     servers: Servers, workers: Workers, report_id: str
 ) -> None:
     """If EPOCHD_RELEASE_PYTHON is set, that interpreter also writes, with the released wheel."""
@@ -311,7 +290,7 @@ def test_a_guard_of_step_6_upgrades_under_load(
     def keep_writing(number: int) -> None:
         report = f"{report_id}-{number}"
         grant = acquire(f"reports/{report}")
-        # Half of the writers call admit() as the package for schema version 6 does, and the others
+        # Half of the writers call admit() as the last release's package does, and the others
         # call it as plain SQL does. Both forms are tested, because they take their locks in
         # different orders.
         known = "WHERE epoch_guard.require_version(6) AND NOT epoch_guard.needs_bundles(%(c)s)"
@@ -330,7 +309,7 @@ def test_a_guard_of_step_6_upgrades_under_load(
         until(lambda: any(it.done() for it in plain) or server.sql(writing) == [(count,)])
 
     server = servers.empty(managed=False)
-    steps = guard_sql(6)
+    steps = guard_sql(LAST_RELEASES_GUARD)
     chain = subprocess.check_output([os.environ["EPOCHCTL_BIN"], "key", "bundle"], text=True)
     server.sql(f"""CREATE SCHEMA epoch_guard AUTHORIZATION owner; SET ROLE owner; {steps}
         SELECT epoch_guard.pin('{os.environ["EPOCHD_TEST_PIN"]}'), epoch_guard.allow('app');

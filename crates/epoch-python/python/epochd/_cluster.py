@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import os
 import socket
-import weakref
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 
@@ -49,9 +48,6 @@ class Cluster:
         self._settings = settings
         #: The schema of the PostgreSQL guard, quoted for SQL.
         self.schema = schema
-        #: The connections and engines (see `Driver.route`) whose PostgreSQL guard has the function
-        #: `admit_at_once`.
-        self.routes_at_once: weakref.WeakSet[object] = weakref.WeakSet()
         self.courier = Courier(schema)
         self._follow_redirect()
         self._made = self._make()

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _PAUSE_SECONDS_UNDECIDED = 5
 #: The pause after a refusal. The guard's owner may add a pin or a privilege at any time.
 _PAUSE_SECONDS_REFUSED = 60
-#: The pause after a success. A restore of the database may bring an older bundle back.
+#: The pause after a success. A restore of the database may bring an earlier bundle back.
 _PAUSE_SECONDS_DELIVERED = 300
 #: After this many undecided tries, the delivery is reported.
 _UNDECIDED_TRIES_QUIET = 12

@@ -55,7 +55,7 @@ class Denied(Error):
 
 
 class NotReady(Error):
-    """The database's guard is not installed, not pinned, too old, or closed to this role."""
+    """The database's guard is not installed, not pinned, outdated, or closed to this role."""
 
 
 class GrantLost(Error, RuntimeError):
@@ -245,7 +245,7 @@ _BY_REASON: dict[str | None, type[Error]] = {
 
 
 def upgrade_step(title: str) -> str:
-    """Returns the closing words of an error for a program that was written for an older release."""
+    """Returns the closing words of an error for a setup that needs one of the upgrade steps."""
     return f'(upgrade step "{title}" in the changelog of 0.3.0)'
 
 

@@ -248,7 +248,7 @@ class Guard(ABC):
             "admit() before you read"
         )
         if not await self.driver.can_begin():
-            # Commit the implicit transaction, because its snapshot may be older than the fence. The
+            # Commit the implicit transaction, because its snapshot may predate the fence. The
             # barrier gets a new one.
             async with await self._take_over(next_step):
                 pass

@@ -48,7 +48,7 @@ async def execute(guard: Guard, write: Write, statement: Statement) -> Executed:
     guard.records_reuse = False
     with suppress(IntentReused):
         return await _execute(guard, replace(write, presents_statement=True), statement)
-    # The intent may be stored without a payload, as by `Grant.transaction` or by version 0.2.
+    # The intent may be stored without a payload, as by `Grant.transaction` or by epochd 0.2.0.
     return await _in_transaction(type(guard)(guard.driver, guard.lease), write, statement)
 
 
@@ -81,7 +81,7 @@ async def _can_pipeline(guard: Guard) -> bool:
     driver, lease, cluster = guard.driver, guard.lease, guard.lease.cluster
     return (
         driver.can_pipeline()
-        and (route := await driver.route()) in cluster.routes_at_once
+        and (route := await driver.route()) in cluster.courier.databases
         and not cluster.courier.is_due(
             route, await cluster.follow_chain(driver.result), commits=True
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Any, NamedTuple
+from typing import Any
 
 from ._drivers import Driver, Row, diagnose, is_aborted
 from ._drivers.base import MARK
@@ -17,15 +17,15 @@ from ._errors import (
     Unavailable,
     UsageError,
     from_json,
+    upgrade_step,
 )
 from ._fence_wait import wait_for_fence
 from ._guard import REFUSED, ROLLED_BACK, Guard, KeysImported
 from ._transactions import TransactionIdentity, name_of
 from ._write import Admission, Write
 
-#: The lowest schema version (step) of the guard that these calls need. Functions of later steps are
-#: used only where they are installed.
-VERSION = 6
+#: The lowest version of the guard that these calls work with: that of epochd 0.2.0.
+VERSION = 21
 #: The most times that `_remedy` may run for one call. This allows for one import of keys, one fresh
 #: certificate, and three answers to a challenge. Three answers are allowed because the challenge
 #: can change before it is answered.
@@ -48,13 +48,9 @@ _IDENTITY = """pg_catalog.concat(pg_catalog.current_database(), ' ',
     pg_catalog.pg_backend_pid()"""
 #: Stores the certificate in a transaction-local setting.
 STORE_CERTIFICATE = f"SELECT pg_catalog.set_config('epochd.certificate', {CERTIFICATE}, true) = ''"
-# The same round trip finds out which optional functions the guard has, and the transaction's
-# identity.
-_SET_CERTIFICATE = f"""{STORE_CERTIFICATE},
-    pg_catalog.to_regprocedure(CAST(:challenge AS text)) IS NOT NULL,
-    pg_catalog.to_regprocedure(CAST(:verified AS text)) IS NOT NULL,
-    pg_catalog.has_function_privilege(
-        pg_catalog.to_regprocedure(CAST(:once AS text)), 'EXECUTE') IS TRUE, {_IDENTITY}"""
+# The same round trip finds out the transaction's identity. It must not call the guard: if a
+# statement fails, the server logs its text, which with psycopg2 has the certificate.
+_SET_CERTIFICATE = f"{STORE_CERTIFICATE}, {_IDENTITY}"
 CERTIFICATE_AS_SET = "pg_catalog.current_setting('epochd.certificate')"
 #: The current transaction's id. An admitted transaction always has one, because it has locked the
 #: fence's row.
@@ -82,11 +78,21 @@ _HAD_BARRIER = """SELECT pg_catalog.pg_postmaster_start_time()
     OR EXISTS (SELECT FROM {schema}.fences
         WHERE scope = CAST(:scope AS text) AND epoch >= CAST(:epoch AS bigint))"""
 
+#: The end of the error for a guard that has another version, or lacks a function.
+_NEEDS_VERSION = (
+    "this package needs the guard of epochd 0.2.0 or later "
+    f"{upgrade_step('Stop a cluster older than 0.2.0')}"
+)
 #: The messages of `NotReady`. The SQLSTATE of the failed call to the guard selects the message.
-_NOT_INSTALLED = "the guard is not installed in schema {schema}; run `epochctl guard install`"
 CAUSES = {
-    "3F000": _NOT_INSTALLED + ", or give connect() the guard_schema that it has",
-    "42883": _NOT_INSTALLED + ", which also upgrades it",
+    "3F000": (
+        "the guard is not installed in schema {schema}; run `epochctl guard install`, or give "
+        "connect() the guard_schema that it has"
+    ),
+    "42883": (
+        "the guard in schema {schema} is missing, or lacks a function; run `epochctl guard "
+        f"install`; {_NEEDS_VERSION}"
+    ),
     "42501": "this role may not use the guard; allow it with `epochctl guard install --writer`",
 }
 
@@ -96,13 +102,6 @@ class _Secret(str):
 
     def __repr__(self) -> str:
         return "<certificate>"
-
-
-class _Installed(NamedTuple):
-    """Which optional functions the installed guard has. Old schema versions lack them."""
-
-    challenge: bool = True
-    is_verified: bool = True
 
 
 def admit_values(write: Write) -> dict[str, Any]:
@@ -129,7 +128,7 @@ class PostgresGuard(Guard):
     #: The certificate that `_set_certificate` has stored in the open transaction.
     _set: str | None = None
     #: The result of the last `_set_certificate`.
-    _found: tuple[_Installed, TransactionIdentity] | None = None
+    _found: TransactionIdentity | None = None
     #: The id of the transaction that this call has admitted.
     _transaction_id: str | None = None
     #: Whether the admission also sets `MARK`.
@@ -149,7 +148,7 @@ class PostgresGuard(Guard):
         databases = lease.cluster.courier.databases
         if databases.get(route) in lease.fenced_databases:
             return
-        database = (await self._set_certificate())[1].database
+        database = (await self._set_certificate()).database
         if database in lease.fenced_databases:
             return
         if name_of(database) not in map(name_of, lease.fenced_databases.copy()):
@@ -226,8 +225,6 @@ class PostgresGuard(Guard):
         cluster, courier = self.lease.cluster, self.lease.cluster.courier
         if (mark := await cluster.follow_chain(self.driver.result)) is None:
             return
-        if route not in courier.databases:
-            await self._set_certificate()
         commits = self._may_begin_again
         if not courier.is_due(route, mark, commits=commits):
             return
@@ -245,39 +242,26 @@ class PostgresGuard(Guard):
         A new trust bundle, a challenge or a wait for the fence takes more.
         """
         route = await self.driver.route()
-        try:
-            await self._deliver_bundles(route)
-            answer = await self._call_at_once(route, f"{name}_at_once{arguments}", values)
-            answer = answer or await self._call_in_turn(route, name + arguments, values)
-        except NotReady:
-            # Forget what is cached about this database: a restore may have brought an older guard
-            # back.
-            self.lease.routes.discard(route)
-            self.lease.cluster.routes_at_once.discard(route)
-            raise
+        if route not in self.lease.cluster.courier.databases:
+            await self._set_certificate()
+        await self._deliver_bundles(route)
+        answer = await self._call_at_once(f"{name}_at_once{arguments}", values)
+        answer = answer or await self._call_in_turn(route, name + arguments, values)
         *row, self._transaction_id, database, backend = answer
         self.identity = TransactionIdentity(database, backend)
         self.database = self.lease.cluster.courier.databases[route] = database
-        # Cache this connection or engine only if its guard has all optional functions. An older
-        # guard is probed on each call, because it may be upgraded while the grant is held.
-        if self._found is None or all(self._found[0]):
-            self.lease.routes.add(route)
+        self.lease.routes.add(route)
         return tuple(row)
 
-    async def _call_at_once(
-        self, route: object, function: str, values: dict[str, Any]
-    ) -> Row | None:
+    async def _call_at_once(self, function: str, values: dict[str, Any]) -> Row | None:
         """Tries the guard's non-waiting function, if this is the grant's first call.
 
         Returns None if the call needs keys, a challenge's answer or a wait, or would be refused.
         """
         if self.lease.routes:
             return None
-        self._may_wait = self._found is not None or route not in self.lease.cluster.routes_at_once
-        if self._may_wait and self._found is None:
-            await self._set_certificate()
-        if route not in self.lease.cluster.routes_at_once:
-            return None
+        # If the certificate is stored in the transaction already, do not send it again.
+        self._may_wait = self._found is not None
         return await self._call(function, **values)
 
     async def _call_in_turn(self, route: object, function: str, values: dict[str, Any]) -> Row:
@@ -286,12 +270,12 @@ class PostgresGuard(Guard):
         may_wait_for_itself = self.lease.earlier.any_open() or others.any_open()
         self._may_wait = route not in self.lease.routes or may_wait_for_itself
         if not self._may_wait:
-            return await self._call_when_ready(function, _Installed(), values)
-        installed, identity = self._found or await self._set_certificate()
+            return await self._call_when_ready(function, values)
+        identity = self._found or await self._set_certificate()
 
         async def lock() -> Row:
             try:
-                return await self._call_when_ready(function, installed, values)
+                return await self._call_when_ready(function, values)
             except Exception as error:
                 if not isinstance(error, (Error, KeysImported)):
                     # The rollback before the next try undoes the stored certificate and the import
@@ -303,18 +287,16 @@ class PostgresGuard(Guard):
         await self.driver.result(self.lease.unnested(others.callers_blocks(), identity))
         return await wait_for_fence(self.driver, self.lease, identity, lock)
 
-    async def _call_when_ready(
-        self, function: str, installed: _Installed, values: dict[str, Any]
-    ) -> Row:
+    async def _call_when_ready(self, function: str, values: dict[str, Any]) -> Row:
         """Calls the guard's function, after importing keys or answering a challenge if needed.
 
         A refusal would abort the application's transaction. So as long as `_remedy` may still help,
         the function runs only if the guard knows the certificate's key and has no challenge for it.
         """
         schema = self.lease.cluster.schema
-        challenge = f"{schema}.{_CHALLENGE}" if installed.challenge else "NULL"
+        challenge = f"{schema}.{_CHALLENGE}"
         needs_bundles = f"{schema}.{_NEEDS_BUNDLES}"
-        is_verified = f"{schema}.{_IS_VERIFIED}" if installed.is_verified else "false"
+        is_verified = f"{schema}.{_IS_VERIFIED}"
         is_ready = f"AND ({is_verified} OR NOT {needs_bundles} AND {challenge} IS NULL)"
         for _ in range(_REMEDIES_MAX):
             if (row := await self._call(function, is_ready, **values)) is not None:
@@ -385,31 +367,20 @@ class PostgresGuard(Guard):
                 raise NotReady(message, {"reason": "NOT_READY"}) from error
             raise
 
-    async def _set_certificate(self) -> tuple[_Installed, TransactionIdentity]:
-        """Stores the certificate. Returns the guard's optional functions and the transaction."""
+    async def _set_certificate(self) -> TransactionIdentity:
+        """Stores the certificate in the open transaction, and returns that one's identity."""
         connection = await self.driver.interpolator()
         # Leave the certificate out if the transaction is aborted. The statement will then fail, and
         # the server will log its text.
         fails = connection is not None and connection.info.transaction_status == TRANSACTION_FAILED
-        schema = self.lease.cluster.schema
-        values = {
-            "certificate": _Secret("" if fails else self.certificate),
-            "challenge": f"{schema}.challenge(text, text)",
-            "verified": f"{schema}.is_verified(text, text)",
-            "once": f"{schema}.admit_at_once(text, text, text, bigint, bytea)",
-        }
-        row = await self._row(_SET_CERTIFICATE, values)
+        certificate = _Secret("" if fails else self.certificate)
+        row = await self._row(_SET_CERTIFICATE, {"certificate": certificate})
         assert row is not None
-        _, has_challenge, has_is_verified, has_at_once, *identity = row
-        routes, route = self.lease.cluster.routes_at_once, await self.driver.route()
-        if has_at_once:
-            routes.add(route)
-        else:
-            routes.discard(route)
-        self.lease.cluster.courier.databases[route] = identity[0]
-        self.driver.learn_backend(identity[1])
+        _, database, backend = row
+        self.lease.cluster.courier.databases[await self.driver.route()] = database
+        self.driver.learn_backend(backend)
         self._set = self.certificate
-        self._found = _Installed(has_challenge, has_is_verified), TransactionIdentity(*identity)
+        self._found = TransactionIdentity(database, backend)
         return self._found
 
     def _explained(self, error: Error) -> Error:
@@ -418,6 +389,8 @@ class PostgresGuard(Guard):
         If the guard refused because its challenge was not answered, the returned error says why
         there was no answer.
         """
+        if isinstance(error, NotReady) and error.detail.get("check") == "version":
+            return NotReady(f"{error}; {_NEEDS_VERSION}", error.detail)
         if isinstance(error, GrantLost) or not error.detail.get("challenge"):
             return error
         if self._unanswered is not None and not self._unanswered.retryable:

@@ -286,7 +286,7 @@ class Lease:
 
     @property
     def routes(self) -> weakref.WeakSet[object]:
-        """The connections and engines on which an up-to-date guard has accepted this grant."""
+        """The connections and engines on which a guard has accepted this grant."""
         return self._session.routes
 
     @property

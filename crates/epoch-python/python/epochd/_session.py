@@ -56,7 +56,7 @@ class Session:
         self.barriers: list[object] = []
         #: The databases in which those barriers, or `Grant.advance`, have committed.
         self.fenced_databases: set[str] = set()
-        #: The connections and engines on which an up-to-date guard has accepted this grant.
+        #: The connections and engines on which a guard has accepted this grant.
         self.routes: weakref.WeakSet[object] = weakref.WeakSet()
         #: A loss that the cluster did not report, such as a guard's refusal.
         self.cause: GrantLost | None = None

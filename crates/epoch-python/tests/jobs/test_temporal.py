@@ -166,10 +166,10 @@ def test_a_reset_attempt_1_replaces_attempt_2(job: Job) -> None:
 
 
 @slow
-def test_an_older_attempt_that_arrives_last_is_refused(job: Job) -> None:
+def test_a_lower_attempt_that_arrives_last_is_refused(job: Job) -> None:
     old = job.attempt()
     new = job.successor()
-    job.take_over(new, "older attempt last")
+    job.take_over(new, "lower attempt last")
     job.finish(new)
     assert old("hold") == "ATTEMPT_REPLACED"
 

@@ -230,7 +230,7 @@ class FencedClient(Client):
             return await super().call_tool(*args, **options)
 
     async def read_resource(self, *args: Any, **options: Any) -> types.ReadResourceResult:
-        # A cached answer may be older than the previous holder's last write.
+        # A cached answer may predate the previous holder's last write.
         return await super().read_resource(*args, **{"cache_mode": "refresh", **options})
 
     async def _epochd_barrier(self, lease: Lease) -> None:

@@ -112,7 +112,7 @@ class Objects(ObjectReader):
         return bool(has_risen)
 
     async def _sweep(self, *, grace: Duration = "15m") -> Swept:
-        """Frees this scope's replaced and deleted contents that are older than `grace`."""
+        """Frees space in this scope. Replaced and deleted contents stay for `grace`."""
         return await self._store._sweep(self._scope, grace=grace)
 
     put, aput = blocking(_put), awaited(_put)
