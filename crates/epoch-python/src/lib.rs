@@ -40,7 +40,7 @@
 //! | Temporal's workflows | The block in workflow code (`temporal/_workflow.py`), its activities (`temporal/_grant_activities.py`), the steps under it (`temporal/_steps.py`), and what they exchange (`temporal/_wire.py`). |
 //! | LangGraph | The checkpointers (`langgraph.py`, `_checkpoints.py`). |
 //! | Waiting | Results from the native part (`_calls.py`, `_reply.py`); threads and gevent (`_threads.py`). |
-//! | Errors | Exceptions for reasons (`_errors.py`), and checks of other libraries' versions (`_supported.py`). |
+//! | Errors | Exceptions for reasons (`_errors.py`), and the list of other libraries' private parts, with its checks (`_private_parts.py`). |
 //! | Users' tests | The test cluster and its faults (`testing/_cluster.py`), and a guarded database (`testing/_database.py`). |
 
 // A test binary has no interpreter to link with: the tests are in Python.

@@ -5,7 +5,9 @@ The package must refuse them before it holds a scope or admits a write.
 
 from __future__ import annotations
 
+import ast
 import sys
+from pathlib import Path
 from types import SimpleNamespace
 
 import httpx
@@ -14,7 +16,7 @@ from databases import Database, entered
 from support import holder_of, in_event_loop
 
 import epochd
-from epochd import _supported
+from epochd import _private_parts
 
 
 @pytest.mark.parametrize(
@@ -39,15 +41,33 @@ def test_a_library_without_its_hook_is_refused(
     client: epochd.Client, scope: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr(httpx.Client, "_send_single_request")
-    unsupported = pytest.raises(epochd.UsageError, match="supports httpx 0.28")
+    unsupported = pytest.raises(
+        epochd.UsageError,
+        match=f"httpx {httpx.__version__} has no `_send_single_request`.*supports httpx 0.28",
+    )
     with client.grant(scope) as g, httpx.Client() as http, unsupported:
         epochd.Gateway("http://127.0.0.1").bind(g, http)
+
+
+def test_each_private_attribute_of_another_library_is_listed() -> None:
+    own, used = set(), set()
+    for file in Path(epochd.__file__).resolve().parent.rglob("*.py"):
+        for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+            if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
+                own.add(node.name)
+            elif isinstance(node, ast.Attribute):
+                is_own = isinstance(node.value, ast.Name) and node.value.id == "self"
+                (own if is_own else used).add(node.attr)
+    private = {name for name in used - own if name.startswith("_") and not name.endswith("__")}
+    listed = {name for parts in _private_parts.PARTS.values() for name in parts}
+    assert "_top_xact" in private
+    assert {name for name in private - listed if not name.startswith("_epochd")} == set()
 
 
 def test_an_interpreter_that_hides_references_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.getrefcount", lambda _: 1)
     monkeypatch.setattr("gc.get_referrers", lambda _: [])
-    for check in (_supported._require_reference_counts, _supported.require_referrers):
+    for check in (_private_parts._require_reference_counts, _private_parts.require_referrers):
         with pytest.raises(epochd.UsageError, match="supports CPython"):
             check.__wrapped__()
 

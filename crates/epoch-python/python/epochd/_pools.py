@@ -26,6 +26,7 @@ from typing import Any, Callable
 from ._calls import log
 from ._drivers import kinds_of
 from ._errors import NotReady, Unavailable
+from ._private_parts import require_parts
 from ._reply import Reply
 
 #: How long a barrier waits for the pool before it opens a spare connection.
@@ -197,6 +198,7 @@ def _spare(pool: Any) -> Iterator[Any]:
         with _spare_of_engine(pool) as connection:
             yield connection
         return
+    require_parts("psycopg_pool.ConnectionPool", pool)
     conninfo, options = _setting(pool.conninfo), _setting(pool.kwargs)
     with closing(pool.connection_class.connect(conninfo or "", **(options or {}))) as connection:
         yield connection
@@ -205,16 +207,17 @@ def _spare(pool: Any) -> Iterator[Any]:
 @asynccontextmanager
 async def _spare_async(pool: Any) -> AsyncIterator[Any]:
     if _is_engine(pool):
-        from sqlalchemy.ext.asyncio import AsyncConnection
-        from sqlalchemy.util import greenlet_spawn
+        from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 
-        stack = ExitStack()
-        blocking = await greenlet_spawn(stack.enter_context, _spare_of_engine(pool.sync_engine))
+        # A session without an engine only lends its way to run SQLAlchemy's blocking calls.
+        run_sync, stack = AsyncSession().run_sync, ExitStack()
+        blocking = await run_sync(lambda _: stack.enter_context(_spare_of_engine(pool.sync_engine)))
         try:
             yield AsyncConnection(pool, blocking)
         finally:
-            await greenlet_spawn(stack.close)
+            await run_sync(lambda _: stack.close())
         return
+    require_parts("psycopg_pool.ConnectionPool", pool)
     conninfo, options = await _setting_async(pool.conninfo), await _setting_async(pool.kwargs)
     connection = await pool.connection_class.connect(conninfo or "", **(options or {}))
     try:

@@ -271,7 +271,7 @@ def undos_of(cluster: Cluster | None) -> list[Reply]:
 def _watch_child_exit() -> None:
     """Registers a finalizer in a child of multiprocessing, whose `os._exit` skips exit handlers."""
     util = sys.modules.get("multiprocessing.util")
-    if util is not None and util.process.parent_process() is not None:
+    if util is not None and sys.modules["multiprocessing"].parent_process() is not None:
         util.Finalize(None, _release_committed, exitpriority=-sys.maxsize)
 
 

@@ -15,7 +15,7 @@ from asyncpg.pool import PoolConnectionProxy
 from asyncpg.transaction import Transaction
 
 from .._errors import UsageError
-from .._supported import require_parts, require_referrers
+from .._private_parts import require_parts, require_referrers
 from .base import PLACEHOLDER, Driver, HasFailed, IsOpen, Result, Row, Statement, Values
 
 #: Matches statements that cannot return rows.
@@ -29,9 +29,9 @@ class Asyncpg(Driver):
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
-        require_parts("asyncpg", Connection, "_top_xact")
-        require_parts("asyncpg", Transaction, "_id", "_nested", "_state")
-        require_parts("asyncpg", PoolConnectionProxy, "_con")
+        require_parts("asyncpg.Connection", Connection)
+        require_parts("asyncpg.PoolConnectionProxy", PoolConnectionProxy)
+        require_parts("asyncpg.Transaction", Transaction)
         require_referrers()
 
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
@@ -97,7 +97,8 @@ class Asyncpg(Driver):
         blocks: list[Any] = [
             found for found in gc.get_referrers(self._raw()) if isinstance(found, Transaction)
         ]
-        names = [b._id for b in blocks if b._nested and b._state.name == "STARTED"]
+        # Only a nested block has a name as its `_id`.
+        names = [b._id for b in blocks if isinstance(b._id, str) and b._state.name == "STARTED"]
         # The names end in a rising hexadecimal number, so this order puts the outermost first.
         return sorted(names, key=lambda name: (len(name), name))
 
@@ -120,11 +121,8 @@ class Asyncpg(Driver):
 
         return is_open
 
-    async def watch_failure(self, is_open: IsOpen) -> HasFailed | None:
+    async def watch_failure(self, is_open: IsOpen) -> HasFailed:
         connection = self._raw()
-        # asyncpg has query loggers only from version 0.29.
-        if not hasattr(connection, "add_query_logger"):
-            return None
         if connection not in _logs or not _logs[connection].is_open():
             _logs[connection] = _QueryLog(connection, is_open)
         return _logs[connection].has_failed

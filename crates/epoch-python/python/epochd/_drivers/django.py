@@ -12,10 +12,10 @@ from contextlib import AbstractAsyncContextManager, contextmanager
 from typing import Any, Callable
 
 from django.db import connections, transaction
-from django.utils.connection import ConnectionProxy
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from .._errors import UsageError
-from .._supported import require_parts
+from .._private_parts import require_parts
 from . import driver_for
 from .base import Driver, HasFailed, IsOpen, Result, Row, Statement, Values, execute_on
 
@@ -26,10 +26,10 @@ class Django(Driver):
     def __init__(self, given: Any) -> None:
         # `django.db.connection` is a proxy for the calling thread's connection.
         self._connection: Any = (
-            connections[given.alias] if isinstance(given, ConnectionProxy) else given
+            given if isinstance(given, BaseDatabaseWrapper) else connections[given.alias]
         )
-        require_parts("django", self._connection, "atomic_blocks", "savepoint_ids")
-        require_parts("django", transaction.atomic(), "_from_testcase")
+        require_parts("django.DatabaseWrapper", self._connection)
+        require_parts("django.Atomic", transaction.atomic())
         vendor = self._connection.vendor
         if vendor not in ("postgresql", "sqlite"):
             raise UsageError(f"there is no guard for {vendor}; use PostgreSQL or SQLite")

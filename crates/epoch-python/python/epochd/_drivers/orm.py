@@ -13,7 +13,7 @@ from typing import Any
 import sqlalchemy
 from sqlalchemy import orm
 
-from .._supported import require_parts
+from .._private_parts import require_parts
 
 #: How many objects one query reloads. The bound keeps the parameter count within drivers' limits.
 _BATCH = 500
@@ -24,17 +24,18 @@ def sessions_on(connection: Any) -> list[Any]:
 
     A connection keeps no list of its sessions, so this searches all sessions.
     """
-    require_parts("sqlalchemy", orm.session, "_sessions")
+    require_parts("sqlalchemy.orm.session", orm.session)
     sessions = [alive() for alive in orm.session._sessions.valuerefs()]
     roots = [session.get_transaction() for session in sessions if session is not None]
     for root in filter(None, roots):
-        require_parts("sqlalchemy", root, "_connections")
+        require_parts("sqlalchemy.SessionTransaction", root)
     return [root.session for root in roots if root is not None and connection in root._connections]
 
 
 def reload(session: Any, engine: Any) -> None:
     """Reloads the unmodified attributes of objects that came from `engine`, without a flush."""
-    require_parts("sqlalchemy", session, "_warn_on_events")
+    require_parts("sqlalchemy.Session", session)
+    require_parts("sqlalchemy.ColumnProperty", orm.ColumnProperty)
     if session._warn_on_events:
         # The caller is a mapper event inside a flush. The flush has already planned its statements
         # from these objects, so they must not change.
@@ -55,7 +56,7 @@ def reload(session: Any, engine: Any) -> None:
             for state, keys in keys_of.items():
                 # With no attribute names, `expire` would cascade and discard pending changes.
                 if keys:
-                    session.expire(state.obj(), keys)
+                    session.expire(state.object, keys)
         for mapper, keys_of in stale.items():
             pairs = list(keys_of.items())
             for start in range(0, len(pairs), _BATCH):
@@ -107,4 +108,4 @@ def _load(session: Any, mapper: Any, keys_of: dict[Any, set[str]]) -> None:
         # filter hides.
         if missing := keys & state.unloaded:
             with suppress(sqlalchemy.exc.InvalidRequestError):
-                session.refresh(state.obj(), missing)
+                session.refresh(state.object, missing)

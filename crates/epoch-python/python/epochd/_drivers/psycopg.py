@@ -14,10 +14,9 @@ import psycopg
 import psycopg.sql
 from psycopg.errors import InFailedSqlTransaction
 from psycopg.pq import PipelineStatus, TransactionStatus
-from psycopg.transaction import BaseTransaction
 
 from .._errors import ABORTED, UsageError
-from .._supported import require_parts, require_referrers
+from .._private_parts import require_parts, require_referrers
 from .base import (
     MARK,
     Driver,
@@ -47,10 +46,9 @@ class Psycopg(Driver):
     def __init__(self, connection: Any) -> None:
         self._connection = connection
         self.is_async = isinstance(connection, psycopg.AsyncConnection)
-        require_parts("psycopg", connection, "wait", "lock", "_num_transactions")
+        require_parts("psycopg.Connection", connection)
         if connection not in _is_direct:
-            block = psycopg.Transaction(connection)
-            require_parts("psycopg", block, "_stack_index", "_savepoint_name")
+            require_parts("psycopg.Transaction", psycopg.Transaction(connection))
             require_referrers()
             _is_direct[connection] = False
 
@@ -161,7 +159,8 @@ class Psycopg(Driver):
         # So use the garbage collector to find the blocks.
         depth = self._connection._num_transactions
         found = gc.get_referrers(self._connection) if depth else []
-        blocks = [vars(block) if isinstance(block, BaseTransaction) else block for block in found]
+        kinds = (psycopg.Transaction, psycopg.AsyncTransaction)
+        blocks = [vars(block) if isinstance(block, kinds) else block for block in found]
         levels = [
             (block["_stack_index"], block["_savepoint_name"])
             for block in blocks

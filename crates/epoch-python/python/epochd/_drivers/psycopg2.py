@@ -10,7 +10,7 @@ from typing import Any
 import psycopg2
 from psycopg2 import extensions
 
-from .._supported import require_parts, unsupported
+from .._private_parts import require_parts, unsupported
 from .base import Driver, HasFailed, IsOpen, Result, Row, Statement, Values, execute_on, pyformat
 
 _NO_TRANSACTION = (extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STATUS_UNKNOWN)
@@ -18,7 +18,7 @@ _NO_TRANSACTION = (extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_ST
 
 class Psycopg2(Driver):
     def __init__(self, connection: Any) -> None:
-        require_parts("psycopg2", connection, "binary_types")
+        require_parts("psycopg2.connection", connection)
         self._connection = connection
 
     async def row(self, sql: str, values: Values | None = None) -> Row | None:

@@ -11,7 +11,7 @@ from typing import Any, Callable
 import sqlalchemy
 
 from .._errors import ABORTED, UsageError
-from .._supported import other_references, require_parts
+from .._private_parts import other_references, require_parts
 from . import driver_for
 from .base import Driver, HasFailed, IsOpen, Result, Row, Statement, Values, Veto
 from .errors import TRANSACTION_FAILED, is_aborted
@@ -30,7 +30,7 @@ _callbacks: weakref.WeakKeyDictionary[Any, set[Callable[[], None]]] = weakref.We
 
 class SqlAlchemy(Driver):
     def __init__(self, given: Any) -> None:
-        require_parts("sqlalchemy", sqlalchemy.NestedTransaction, "_savepoint", "_previous_nested")
+        require_parts("sqlalchemy.NestedTransaction", sqlalchemy.NestedTransaction)
         # Calling a scoped session returns its current session.
         self._given = given() if callable(given) else given
         self.is_async = hasattr(self._given, "run_sync")
@@ -88,10 +88,9 @@ class SqlAlchemy(Driver):
             # A connection does not record who began its transaction. But after an explicit
             # `begin()`, or inside a session, something else holds a reference to the transaction.
             # If there is no such reference, SQLAlchemy has begun the transaction automatically.
-            require_parts("sqlalchemy", self._blocking, "_transaction")
-            return other_references(self._blocking, "_transaction") == 0
+            return other_references(self._blocking.get_transaction) == 0
         session, transaction = self._blocking, self._blocking.get_transaction()
-        require_parts("sqlalchemy", transaction, "_connections")
+        require_parts("sqlalchemy.SessionTransaction", transaction)
         engines = {connection.engine for connection, *_ in transaction._connections.values()}
         has_changes = session.new or session.dirty or session.deleted
         is_automatic = transaction.origin.name == "AUTOBEGIN"
@@ -198,7 +197,6 @@ class SqlAlchemy(Driver):
             yield
 
     async def savepoints(self) -> list[str]:
-        # SQLAlchemy has no public API for the savepoints' names.
         names: list[str] = []
         nested = (await self._blocking_connection()).get_nested_transaction()
         while nested is not None:
@@ -241,16 +239,20 @@ def _bind_of(session: Any) -> Any:
     try:
         return session.get_bind()
     except sqlalchemy.exc.UnboundExecutionError:
-        # `Session.binds` is public only from SQLAlchemy 2.1.
-        binds = set(
-            (getattr(session, "_Session__binds", None) or vars(session).get("binds", {})).values()
-        )
+        binds = set(_binds_of(session).values())
     if len(binds) != 1:
         raise UsageError(
             f"the session has {len(binds)} engines and no default one; give the connection of the "
             'table that you write: session.connection(bind_arguments={"mapper": YourModel})'
         )
     return binds.pop()
+
+
+def _binds_of(session: Any) -> Any:
+    if not sqlalchemy.__version__.startswith("2.0."):
+        return session.binds
+    require_parts("sqlalchemy.Session of 2.0", session)
+    return session._Session__binds
 
 
 def _listen(connection: Any) -> None:

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from typing import Any
 
-from .._supported import other_references
+from .._private_parts import other_references
 from .base import Driver, IsOpen, Result, Row, Statement, Values, execute_on
 
 #: The ids of the connections that are inside `Sqlite3.transaction`. A nested block is refused,
@@ -107,7 +107,7 @@ class _Watch:
             return False
 
     def references(self) -> int:
-        return other_references(self, "_connection")
+        return other_references(lambda: self._connection)
 
 
 #: One watch for each connection, by its id.

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from .._drivers import kinds_of
 from .._errors import UsageError
 from .._lease import Lease
-from .._supported import require_parts
+from .._private_parts import require_parts
 from .http_hop import Hop
 from .http_wire import origin_of
 
@@ -71,7 +71,7 @@ def _install_hook(view: Any, library: str, origins: Origins) -> None:
         view.get_adapter = lambda url: _RequestsAdapter(origins, get_adapter(url))
     else:
         # `event_hooks` are not used, because they do not see a request fail and cannot resend it.
-        require_parts(library, view, "_send_single_request")
+        require_parts(f"{library}.Client", view)
         is_async = (library, "AsyncClient") in kinds_of(view)
         send: Any = _send_httpx_async if is_async else _send_httpx
         view._send_single_request = functools.partial(send, origins, view._send_single_request)

@@ -15,6 +15,7 @@ from pydantic_core import to_jsonable_python
 
 from .._errors import CallInFlight, Error, GrantLost, UsageError, from_gateway
 from .._lease import Lease
+from .._private_parts import MCP_HTTP_ERROR
 from .call import Call
 from .replays import warn_of_failure
 from .source import Source, lease_from
@@ -30,8 +31,6 @@ _PROOF_URL = "https://mcp.invalid/"
 #: replayed error.
 REPLAYED = "REPLAYED: this is the stored result of an earlier call. The tool was not run again."
 _UNANSWERED_CODES = (types.REQUEST_TIMEOUT, types.CONNECTION_CLOSED)
-#: The message that the SDK makes up for an HTTP error, such as a proxy's 504.
-_HTTP_ERROR = "Server returned an error response"
 
 
 class Answer(NamedTuple):
@@ -142,7 +141,7 @@ def _digest_of(tool: str, arguments: object, meta: dict[str, Any]) -> str:
 
 def _is_answer(error: BaseException) -> bool:
     if isinstance(error, MCPError):
-        return error.code not in _UNANSWERED_CODES and error.message != _HTTP_ERROR
+        return error.code not in _UNANSWERED_CODES and error.message != MCP_HTTP_ERROR
     # The SDK raises a plain `RuntimeError` for a result that breaks the output schema.
     return type(error) is RuntimeError
 

@@ -17,7 +17,7 @@ from mcp.types import CallToolResult, ReadResourceResult, TextContent
 
 from .._errors import Error
 from .._lease import Lease
-from .._supported import require_parts
+from .._private_parts import require_parts
 from .ending import causes_of
 from .mcp import REPLAYED, call_fenced, fence_resource, is_replay, raise_barrier
 from .source import Source
@@ -48,7 +48,7 @@ class FencedServer(MCPServer):
         return await super().read_resource(uri)
 
     def _epochd_prepare(self, _: Source) -> None:
-        require_parts("agents", MCPServer, "_get_failure_error_function")
+        require_parts("agents.MCPServer", MCPServer)
 
     def _get_failure_error_function(
         self, agent_failure_error_function: ToolErrorFunction | None
