@@ -24,7 +24,7 @@ use crate::{attempt, lease, steps};
 /// The mark of the trusted chain, and the reason if a newer chain was refused.
 type FollowedChain = (Option<u64>, Option<String>);
 
-/// The attributes of `epochd._settings.Settings` that are needed here.
+/// The attributes of `epochd._arguments.Settings` that are needed here.
 #[derive(FromPyObject)]
 pub(crate) struct ConnectArguments {
     endpoints: Vec<String>,
@@ -37,7 +37,7 @@ pub(crate) struct ConnectArguments {
     pin: Option<String>,
 }
 
-/// The attributes of `epochd._settings.PemFile`.
+/// The attributes of `epochd._arguments.PemFile`.
 #[derive(FromPyObject)]
 struct PemFile {
     path: PathBuf,
@@ -285,7 +285,7 @@ impl NativeClient {
     }
 }
 
-/// The attributes of `epochd._settings.GrantArguments`; durations in seconds.
+/// The attributes of `epochd._arguments.GrantArguments`; durations in seconds.
 #[derive(FromPyObject)]
 struct GrantArguments {
     scope: String,

@@ -26,20 +26,20 @@
 //!
 //! | Subject | Files |
 //! | --- | --- |
-//! | Connecting | The public names (`__init__.py`), the client (`_client.py`), arguments and variables (`_settings.py`), and a native client for each process (`_cluster.py`). |
+//! | Connecting | The public names (`__init__.py`), the client (`_client.py`), the checks of arguments and variables (`_settings.py`), their results (`_arguments.py`), and a native client for each process (`_cluster.py`). |
 //! | Blocks | The `with` block (`_hold.py`), the decorator (`_fenced.py`), a block's share of a session (`_lease.py`), and the session, which outlasts the block while a transaction is open (`_session.py`). `_canceller.py` tells an async block of its loss. |
 //! | Grants | The grant (`_grant.py`), the caller's current ones (`_current.py`), barriers (`_barriers.py`), their connections from a pool (`_pools.py`) and scope templates (`_template.py`). |
 //! | Guarded writes | One write (`_write.py`) on any database (`_guard.py`), on PostgreSQL (`_guard_postgres.py`, `_fence_wait.py`) and on SQLite (`_guard_sqlite.py`, set up by `sqlite.py`). A write of one statement (`_guard_execute.py`, `_one_statement.py`). Admitted transactions (`_transactions.py`), their outcomes (`_commits.py`), verifying in this process (`_verify.py`), and the delivery of trust bundles to PostgreSQL (`_courier.py`). |
-//! | Database drivers | One file each, such as `_drivers/psycopg.py`. `_drivers/base.py` is their interface, and `_drivers/__init__.py` picks one. |
+//! | Database drivers | One file each, such as `_drivers/psycopg.py`. `_drivers/base.py` is their interface, and `_drivers/__init__.py` picks one, by the names of a connection's classes (`_kinds.py`). |
 //! | A user's own resource | The verifier and the fencing rule (`_verifier.py`). |
 //! | Records | Reading, listing and writing them (`_records.py`). |
 //! | Objects | A bucket or folder (`_objects/store.py`), a holder's objects (`_objects/granted.py`), and their content (`_objects/transfer.py`). |
-//! | Gateways | HTTP (`_gateway/http.py`, `_gateway/http_clients.py`), MCP (`_gateway/mcp.py`, `_gateway/tools.py`), and one file for each agent framework, such as `_gateway/langchain.py`. |
+//! | Gateways | HTTP (`_gateway/http.py`, `_gateway/http_clients.py`), MCP (`_gateway/mcp.py`, `_gateway/tools.py`), and one file for each agent framework, such as `_gateway/langchain.py`. `_gateway_calls.py` is what a block remembers of its calls. |
 //! | Job systems | A task's attempt, and the block that sets it (`_attempt.py`). |
 //! | Temporal's activities | The plugin (`temporal/__init__.py`), an activity's attempt and its report (`temporal/_activity.py`), its number (`temporal/_attempts.py`), its deadline (`temporal/_limit.py`), and whether the server waits for it (`temporal/_server.py`). |
 //! | Temporal's workflows | The block in workflow code (`temporal/_workflow.py`), its activities (`temporal/_grant_activities.py`), the steps under it (`temporal/_steps.py`), and what they exchange (`temporal/_wire.py`). |
 //! | LangGraph | The checkpointers (`langgraph.py`, `_checkpoints.py`). |
-//! | Waiting | Results from the native part (`_calls.py`, `_reply.py`); threads and gevent (`_threads.py`). |
+//! | Waiting | Results from the native part (`_calls.py`, `_reply.py`); methods that block or are awaited (`_blocking.py`); threads and gevent (`_threads.py`). |
 //! | Errors | Exceptions for reasons (`_errors.py`), and the list of other libraries' private parts, with its checks (`_private_parts.py`). |
 //! | Users' tests | The test cluster and its faults (`testing/_cluster.py`), and a guarded database (`testing/_database.py`). |
 

@@ -13,7 +13,7 @@ use crate::error::ErrorDetail;
 use crate::lease::NativeLease;
 use crate::runtime::Ticket;
 
-/// The attributes of `epochd._records.RecordWrite`.
+/// The attributes of `epochd._arguments.RecordWrite`.
 #[derive(FromPyObject)]
 pub(crate) struct RecordWrite {
     /// The value to write. `None` deletes the record.

@@ -22,7 +22,7 @@ use crate::runtime::{Mailbox, NativeRuntime, Ticket};
 /// A follower that becomes ready when its first fetch has ended.
 type Starting = Shared<BoxFuture<'static, Result<TrustFollower, Arc<TrustFileError>>>>;
 
-/// The attributes of `epochd._settings.VerifierSettings`.
+/// The attributes of `epochd._arguments.VerifierSettings`.
 #[derive(FromPyObject)]
 pub(crate) struct VerifierArguments {
     cluster: ConnectArguments,

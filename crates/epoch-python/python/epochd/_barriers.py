@@ -7,13 +7,14 @@ import inspect
 from collections.abc import Sequence
 from typing import Any
 
-from ._drivers import Driver, driver_for, kinds_of
+from ._drivers import Driver, driver_for
 from ._errors import UsageError
 from ._gateway.http import Gateway
 from ._gateway.tools import is_tool_client, raise_tool_barrier
 from ._grant import Grant
 from ._guard_postgres import PostgresGuard
 from ._guard_sqlite import SqliteGuard
+from ._kinds import kinds_of
 from ._objects.store import ObjectStore
 from ._pools import (
     call_with_connection,

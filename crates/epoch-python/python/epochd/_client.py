@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 
 from . import _native, _settings
+from ._arguments import GrantArguments, Settings, Step
 from ._attempt import Attempt, attempt_of_grant, given_attempt
 from ._calls import awaitable
 from ._cluster import Cluster
@@ -24,7 +25,7 @@ from ._lease import (
 )
 from ._records import ClientRecords
 from ._session import RELEASE_SECONDS, undos_of
-from ._settings import Duration, GrantArguments, Path, Settings, Step, position, seconds, text
+from ._settings import Duration, Path, position, seconds, text
 from ._threads import is_in_workflow_sandbox, refuse_workflow_code
 
 #: The clients whose `with` blocks enclose the caller, the innermost last.

@@ -9,11 +9,11 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 
 from . import _native, _settings
+from ._arguments import Settings
 from ._calls import Calls, calls, log
 from ._courier import Courier
 from ._errors import translated
 from ._reply import Reply
-from ._settings import Settings
 
 
 @dataclasses.dataclass(frozen=True)

@@ -13,14 +13,11 @@ from __future__ import annotations
 import time
 import weakref
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from ._calls import log
+from ._drivers import Driver
+from ._native import Client
 from ._transactions import name_of
-
-if TYPE_CHECKING:
-    from ._drivers import Driver
-    from ._native import Client
 
 #: The pause after another importer was in the way, or the connection failed.
 _PAUSE_SECONDS_UNDECIDED = 5

@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, overload
 
 from . import _settings
+from ._blocking import awaited, blocking, result
 from ._drivers import AsyncConnection, Connection, Statement, driver_for
 from ._errors import GrantLost, UsageError
 from ._guard import Guard
@@ -16,7 +17,6 @@ from ._guard_postgres import PostgresGuard
 from ._guard_sqlite import SqliteGuard
 from ._lease import Lease, Lost
 from ._objects.granted import Objects
-from ._objects.steps import awaited, blocking, result
 from ._objects.store import ObjectStore
 from ._records import GrantRecords
 from ._settings import Path

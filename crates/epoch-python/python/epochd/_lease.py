@@ -14,6 +14,7 @@ from concurrent.futures import Future
 from typing import Callable
 
 from . import _native
+from ._arguments import GrantArguments
 from ._attempt import Attempt
 from ._calls import awaitable, calls, can_wait
 from ._calls import log as log
@@ -28,11 +29,11 @@ from ._errors import (
     translated,
     upgrade_step,
 )
-from ._gateway.block_calls import BlockCalls
+from ._gateway_calls import BlockCalls
 from ._intents import IntentUse, block_numbers, built_from_epoch, is_task_intent
 from ._reply import Reply
 from ._session import POLL_MS_LAST, RELEASE_SECONDS, Session, sessions_of, when_closed
-from ._settings import Duration, GrantArguments, seconds, text
+from ._settings import Duration, seconds, text
 from ._threads import Caller, caller, refuse_eventlet
 from ._transactions import TransactionIdentity, Transactions
 from ._write import Write

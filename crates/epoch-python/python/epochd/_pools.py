@@ -24,8 +24,8 @@ from contextlib import (
 from typing import Any, Callable
 
 from ._calls import log
-from ._drivers import kinds_of
 from ._errors import NotReady, Unavailable
+from ._kinds import kinds_of
 from ._private_parts import require_parts
 from ._reply import Reply
 

@@ -12,11 +12,12 @@ from datetime import datetime, timezone
 from typing import Any
 
 from . import _native, _settings
+from ._arguments import RecordWrite
+from ._blocking import awaited, blocking, result
 from ._calls import calls
 from ._cluster import Cluster
 from ._errors import Error, GrantLost, Refused, UsageError, translated
 from ._lease import Lease
-from ._objects.steps import awaited, blocking, result
 from ._settings import Duration
 from ._write import as_bytes, intent_id
 
@@ -71,27 +72,6 @@ class RecordChange:
     replayed: bool
     #: Whether a delete found a value.
     deleted: bool = False
-
-
-@dataclass(frozen=True)
-class RecordWrite:
-    """One write as the native module takes it. Without a value, it deletes the record."""
-
-    value: bytes | None
-    ttl_ms: int | None
-    intent: str | None
-    expected_revision: int | None
-
-    def __post_init__(self) -> None:
-        if self.value is not None and len(self.value) > _VALUE_BYTES_MAX:
-            raise UsageError(
-                f"value has {len(self.value)} bytes, and a record at most {_VALUE_BYTES_MAX}; "
-                "store it as an object or in a database"
-            )
-        if self.intent is not None:
-            intent_id(self.intent)
-        if self.expected_revision is not None:
-            _settings.whole("expected_revision", self.expected_revision, 0, 2**53 - 1)
 
 
 class ClientRecords:
@@ -167,6 +147,7 @@ async def _write(lease: Lease, write: RecordWrite) -> RecordChange:
     A `GrantLost` from the cluster is passed on. Any other epochd error is replaced by
     `GrantLost` if the grant is known to be lost.
     """
+    _require_valid(write)
     lease.check()
     lease.require_stable(write.intent)
     start = functools.partial(_native.write_record, lease.cluster.native, lease.native, write)
@@ -182,6 +163,18 @@ async def _write(lease: Lease, write: RecordWrite) -> RecordChange:
         else:
             lease.check()
         raise
+
+
+def _require_valid(write: RecordWrite) -> None:
+    if write.value is not None and len(write.value) > _VALUE_BYTES_MAX:
+        raise UsageError(
+            f"value has {len(write.value)} bytes, and a record at most {_VALUE_BYTES_MAX}; "
+            "store it as an object or in a database"
+        )
+    if write.intent is not None:
+        intent_id(write.intent)
+    if write.expected_revision is not None:
+        _settings.whole("expected_revision", write.expected_revision, 0, 2**53 - 1)
 
 
 async def _call(start: Callable[[int], None]) -> Any:

@@ -14,11 +14,11 @@ import weakref
 from typing import Callable
 
 from . import _native
+from ._arguments import GrantArguments
 from ._calls import calls, has_started, warn
 from ._cluster import Cluster
 from ._errors import AttemptReplaced, GrantLost, translated
 from ._reply import Reply
-from ._settings import GrantArguments
 from ._threads import Caller
 from ._transactions import Transactions
 

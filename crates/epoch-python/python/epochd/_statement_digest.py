@@ -13,9 +13,9 @@ from datetime import date, datetime, time, timedelta, timezone
 from enum import Enum
 from typing import Any
 
-from ._drivers import kinds_of
 from ._errors import UsageError
 from ._intents import needs_payload
+from ._kinds import kinds_of
 
 #: The classes whose `str` gives the whole value, by package and name.
 _PRINTED = {

@@ -8,11 +8,12 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from . import _native, _settings
+from ._arguments import Settings, VerifierSettings
 from ._calls import Calls, awaitable, calls, log
 from ._cluster import Redirect, redirects
 from ._errors import CannotVerify, UsageError, translated
 from ._reply import Reply
-from ._settings import Path, Settings, VerifierSettings, text
+from ._settings import Path, text
 from ._verify import now_ms
 
 #: The longest wait for a fetch of the trust bundles. A silent node takes 2 s of it.

@@ -22,7 +22,7 @@ from stage import Stage, long, new_job
 from support import PATIENCE, revoke, until
 
 import epochd
-from epochd._gateway.replays import warn_of_failure
+from epochd._gateway.call import warn_of_failure
 
 CLIENTS = ["httpx.Client", "httpx.AsyncClient", "httpx2.Client", "httpx2.AsyncClient"]
 

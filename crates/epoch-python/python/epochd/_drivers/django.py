@@ -16,8 +16,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from .._errors import UsageError
 from .._private_parts import require_parts
-from . import driver_for
 from .base import Driver, HasFailed, IsOpen, Result, Row, Statement, Values, execute_on
+from .raw import raw_driver_for
 
 
 class Django(Driver):
@@ -169,4 +169,4 @@ class Django(Driver):
         self._connection.validate_thread_sharing()
         self._connection.close_if_health_check_failed()
         self._connection.ensure_connection()
-        return driver_for(self._connection.connection)
+        return raw_driver_for(self._connection.connection)

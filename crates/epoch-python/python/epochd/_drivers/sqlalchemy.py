@@ -12,9 +12,9 @@ import sqlalchemy
 
 from .._errors import ABORTED, UsageError
 from .._private_parts import other_references, require_parts
-from . import driver_for
 from .base import Driver, HasFailed, IsOpen, Result, Row, Statement, Values, Veto
 from .errors import TRANSACTION_FAILED, is_aborted
+from .raw import raw_driver_for
 from .sqlite3 import sqlite_autocommits
 
 #: `_vetoes` holds the checks to run before each open transaction commits. `_listening` holds
@@ -141,7 +141,7 @@ class SqlAlchemy(Driver):
         name = self._bind.dialect.driver
         if name not in ("asyncpg", "psycopg2") or not await self.in_transaction():
             return False
-        return not await driver_for((await self._pooled()).driver_connection).in_transaction()
+        return not await raw_driver_for((await self._pooled()).driver_connection).in_transaction()
 
     async def connection_id(self) -> int:
         return id(await self._blocking_connection())

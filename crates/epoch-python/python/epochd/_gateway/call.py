@@ -6,9 +6,12 @@ reports each repetition of an unanswered call, and the gateway ignores that for 
 
 from __future__ import annotations
 
+from .._calls import log
 from .._errors import UsageError, from_gateway
 from .._lease import Lease
 from .tries import NAME_EACH_WRITE, Fields, Tries
+
+_SEND_AGAIN = "to send it again, give it another intent id, or run `epoch-gateway reopen`"
 
 
 class Call(Tries):
@@ -51,3 +54,15 @@ class Call(Tries):
             )
             raise self.error_for(from_gateway(gateway, "INTENT_REUSED", message))
         self._calls.done_as_step.add(self.digest)
+
+
+def warn_of_failure(lease: Lease, call: str, detail: object) -> None:
+    """Logs that a gateway has replayed an error, because SDKs hide the marks of a replay.
+
+    `call` must omit URL paths, queries and arguments, which can be secret.
+    """
+    message = (
+        f"{call} in {lease.arguments.scope!r} was not sent: the gateway replayed an earlier call's "
+        f"error; {detail or _SEND_AGAIN}"
+    )
+    log.warning("%s", "".join(char if char.isprintable() else " " for char in message))

@@ -12,8 +12,8 @@ import copy
 import functools
 from typing import TYPE_CHECKING, Any
 
-from .._drivers import kinds_of
 from .._errors import UsageError
+from .._kinds import kinds_of
 from .._lease import Lease
 from .._private_parts import require_parts
 from .http_hop import Hop

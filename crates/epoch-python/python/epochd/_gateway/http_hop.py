@@ -9,9 +9,8 @@ from typing import Any
 
 from .._errors import Error
 from .._lease import Lease
-from .call import Call
+from .call import Call, warn_of_failure
 from .http_wire import headers_for, origin_of, refusal_of
-from .replays import warn_of_failure
 from .tries import WAIT_SECONDS
 
 _READS = ("GET", "HEAD", "OPTIONS")

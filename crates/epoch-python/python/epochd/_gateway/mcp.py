@@ -16,8 +16,7 @@ from pydantic_core import to_jsonable_python
 from .._errors import CallInFlight, Error, GrantLost, UsageError, from_gateway
 from .._lease import Lease
 from .._private_parts import MCP_HTTP_ERROR
-from .call import Call
-from .replays import warn_of_failure
+from .call import Call, warn_of_failure
 from .source import Source, lease_from
 from .tools import fence_part
 from .tries import WAIT_SECONDS, BarrierTries, Tries

@@ -6,9 +6,9 @@ import functools
 from importlib import import_module
 from typing import Any, TypeVar, cast
 
-from .._drivers import kinds_of
 from .._errors import UsageError
 from .._grant import Grant
+from .._kinds import kinds_of
 from .._lease import Lease
 from .._settings import text
 from .source import Source, bound_to, is_in_activity, unbound

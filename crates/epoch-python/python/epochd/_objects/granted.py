@@ -9,13 +9,13 @@ from functools import partial
 from typing import IO, Any
 
 from .. import _native
+from .._blocking import awaited, blocking, result
 from .._calls import log
 from .._errors import Error, GrantLost, Refused, Superseded, Unavailable, UsageError
 from .._lease import Lease
 from .._settings import Duration, Path, text
 from .._verify import verified
 from .._write import Admission, Write, as_bytes
-from .steps import awaited, blocking, result
 from .store import ObjectReader, ObjectStore, Swept
 from .transfer import Chunks, Start, absolute, call, chunks_of, size_of
 

@@ -11,11 +11,11 @@ from functools import partial
 from typing import IO, Any
 
 from .. import _native, _settings
+from .._blocking import awaited, blocking
 from .._calls import Calls, calls
 from .._errors import ObjectNotFound, UsageError, translated
 from .._settings import Duration, Path, text, texts
 from .._write import as_bytes
-from .steps import awaited, blocking
 from .transfer import Start, absolute, call, destination
 
 

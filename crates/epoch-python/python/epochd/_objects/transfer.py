@@ -11,13 +11,13 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from .. import _native
+from .._blocking import file_io, result
 from .._calls import calls
 from .._errors import Error, UsageError, translated
 from .._lease import Lease
 from .._reply import Reply
 from .._session import RELEASE_SECONDS
 from .._write import as_bytes
-from .steps import file_io, result
 
 Chunks = Generator[bytes, None, None]
 #: A function that starts a native call. Its argument is the ticket for the call's result.

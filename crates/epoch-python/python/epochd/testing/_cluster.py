@@ -10,11 +10,12 @@ from time import sleep
 from typing import Any, Callable
 
 from .. import _settings
+from .._arguments import GrantArguments
 from .._client import connect
 from .._cluster import Redirect
 from .._errors import Unavailable, UsageError
 from .._session import Session, all_sessions
-from .._settings import Duration, GrantArguments, seconds, texts, whole
+from .._settings import Duration, seconds, texts, whole
 from ._database import GuardedDatabase
 from ._programs import PATIENCE_SECONDS, DevProcess, create_ledger, find, find_gateway, run_json
 from ._redirect import apply_variables, redirected

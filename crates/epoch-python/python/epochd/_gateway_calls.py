@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 
-from .._errors import Error
+from ._errors import Error
 
 
 class BlockCalls:

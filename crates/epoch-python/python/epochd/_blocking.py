@@ -12,9 +12,9 @@ from concurrent.futures import Future
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from .._calls import awaitable
-from .._reply import Reply
-from .._threads import start_os_thread
+from ._calls import awaitable
+from ._reply import Reply
+from ._threads import start_os_thread
 
 if TYPE_CHECKING:
     from typing_extensions import ParamSpec
