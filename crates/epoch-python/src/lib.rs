@@ -27,9 +27,10 @@
 //! | Subject | Files |
 //! | --- | --- |
 //! | Connecting | The public names (`__init__.py`), the client (`_client.py`), the checks of arguments and variables (`_settings.py`), their results (`_arguments.py`), and a native client for each process (`_cluster.py`). |
-//! | Blocks | The `with` block (`_hold.py`), the decorator (`_fenced.py`), a block's share of a session (`_lease.py`), and the session, which outlasts the block while a transaction is open (`_session.py`). `_canceller.py` tells an async block of its loss. |
+//! | Blocks | The `with` block (`_hold.py`), the decorator (`_fenced.py`), and the session, which outlasts the block while a transaction is open (`_session.py`). `_canceller.py` tells an async block of its loss. |
+//! | Leases | A block's use of a session (`_lease.py`), how far it has come (`_lease_state.py`), how it finds its session (`_lease_claim.py`), its end with its job (`_lease_job.py`), and this process's leases (`_lease_list.py`). |
 //! | Grants | The grant (`_grant.py`), the caller's current ones (`_current.py`), barriers (`_barriers.py`), their connections from a pool (`_pools.py`) and scope templates (`_template.py`). |
-//! | Guarded writes | One write (`_write.py`) on any database (`_guard.py`), on PostgreSQL (`_guard_postgres.py`, `_fence_wait.py`) and on SQLite (`_guard_sqlite.py`, set up by `sqlite.py`). A write of one statement (`_guard_execute.py`, `_one_statement.py`). Admitted transactions (`_transactions.py`), their outcomes (`_commits.py`), verifying in this process (`_verify.py`), and the delivery of trust bundles to PostgreSQL (`_courier.py`). |
+//! | Guarded writes | One write (`_write.py`) on any database (`_guard.py`), on PostgreSQL (`_guard_postgres.py`) and on SQLite (`_guard_sqlite.py`, set up by `sqlite.py`). A write of one statement (`_guard_execute.py`, `_one_statement.py`). Admitted transactions (`_transactions.py`), waits for them (`_fence_wait.py`), their outcomes (`_commits.py`), intent ids (`_intents.py`), verifying in this process (`_verify.py`), and the delivery of trust bundles to PostgreSQL (`_courier.py`). |
 //! | Database drivers | One file each, such as `_drivers/psycopg.py`. `_drivers/base.py` is their interface, and `_drivers/__init__.py` picks one, by the names of a connection's classes (`_kinds.py`). |
 //! | A user's own resource | The verifier and the fencing rule (`_verifier.py`). |
 //! | Records | Reading, listing and writing them (`_records.py`). |

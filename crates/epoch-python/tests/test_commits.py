@@ -60,7 +60,7 @@ class Gate:
     def lose_during_commit(self, grant: epochd.Grant) -> None:
         self.wait_for_commit()
         revoke(grant)
-        assert grant._lease.lost.wait(PATIENCE)
+        assert grant._lease.state.lost.wait(PATIENCE)
 
 
 @pytest.fixture

@@ -50,7 +50,8 @@ def test_a_library_without_its_hook_is_refused(
 
 
 def test_each_private_attribute_of_another_library_is_listed() -> None:
-    own, used = set(), set()
+    own: set[str] = set()
+    used: set[str] = set()
     for file in Path(epochd.__file__).resolve().parent.rglob("*.py"):
         for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
             if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):

@@ -36,9 +36,8 @@ from ._errors import (
 from ._fenced import fenced
 from ._gateway.http import Gateway
 from ._gateway.tools import fence_tools
-from ._grant import Grant
+from ._grant import Grant, Lost
 from ._hold import Hold
-from ._lease import Lost
 from ._objects.granted import Objects
 from ._objects.store import Listing, ObjectContent, ObjectInfo, ObjectReader, ObjectStore, Swept
 from ._records import Record, RecordChange, RecordInfo

@@ -13,7 +13,6 @@ from . import _native, _settings
 from ._calls import awaitable, can_wait
 from ._cluster import Cluster
 from ._errors import AttemptReplaced, GrantLost, Refused, Unavailable, UsageError, translated
-from ._intents import block_numbers
 from ._reply import Reply
 
 #: How long the end of a block waits for the cluster to report whether the attempt was replaced.
@@ -66,7 +65,7 @@ class Attempt:
     def applied(self) -> Iterator[None]:
         """Assigns the grants that are taken inside this `with` block to this attempt."""
         outer = _ambient.get()
-        self.intent_user = next(block_numbers)
+        self.intent_user = object()
         _ambient.set(self)
         is_first = _running.setdefault(self.key, self) is self
         try:

@@ -14,6 +14,7 @@ import logging
 import os
 import posix
 import sys
+import time
 from collections.abc import Callable
 from concurrent.futures import Future
 
@@ -131,6 +132,18 @@ def awaitable(future: Future[str]) -> asyncio.Future[None]:
 
     when_done(future, settle)
     return done
+
+
+def wait_for_all(replies: list[Reply], timeout: float | None) -> None:
+    started = time.monotonic()
+    for reply in replies:
+        if can_wait():
+            reply.wait(None if timeout is None else started + timeout - time.monotonic())
+
+
+async def wait_for_all_async(replies: list[Reply], timeout: float | None) -> None:
+    if replies:
+        await asyncio.wait([awaitable(reply) for reply in replies], timeout=timeout)
 
 
 def _forget_parent() -> None:

@@ -33,7 +33,7 @@ class Canceller:
 
     def start(self) -> None:
         self._lease.commits.enter()
-        when_done(self._lease.lost, self._follow_loss)
+        when_done(self._lease.state.lost, self._follow_loss)
 
     def _follow_loss(self) -> None:
         if self._task() is None:
@@ -57,7 +57,7 @@ class Canceller:
         task = self._task()
         # An abandoned block never calls `stop`. Its task runs other code by now, and must not be
         # cancelled.
-        if task is not None and not self._has_cancelled and not self._lease.is_abandoned:
+        if task is not None and not self._has_cancelled and not self._lease.state.is_abandoned:
             self._has_cancelled = task.cancel(self._message)
 
     def stop(self, error: BaseException | None) -> bool:

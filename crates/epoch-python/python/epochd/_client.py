@@ -10,19 +10,12 @@ from contextvars import ContextVar
 from . import _native, _settings
 from ._arguments import GrantArguments, Settings, Step
 from ._attempt import Attempt, attempt_of_grant, given_attempt
-from ._calls import awaitable
+from ._calls import awaitable, wait_for_all, wait_for_all_async
 from ._cluster import Cluster
 from ._errors import UsageError, translated, upgrade_step
 from ._hold import Hold
-from ._lease import (
-    Lease,
-    leases_of,
-    release,
-    release_async,
-    require_named_barriers,
-    wait_for_all,
-    wait_for_all_async,
-)
+from ._lease import Lease, require_named_barriers
+from ._lease_list import leases_of, release, release_async
 from ._records import ClientRecords
 from ._session import RELEASE_SECONDS, undos_of
 from ._settings import Duration, Path, position, seconds, text

@@ -23,7 +23,7 @@ def current_grant(scope: str | None = None) -> Grant:
     Without a grant, this raises `UsageError`.
     """
     for lease, grant in _current.get():
-        if scope in (None, lease.arguments.scope) and not lease.is_abandoned:
+        if scope in (None, lease.arguments.scope) and not lease.state.is_abandoned:
             return grant() or Grant(lease)
     wanted = "grant" if scope is None else f"grant of {scope!r}"
     raise UsageError(
@@ -35,12 +35,12 @@ def current_grant(scope: str | None = None) -> Grant:
 
 def current_leases(scope_prefix: str) -> list[Lease]:
     """Returns the enclosing leases whose scope begins with `scope_prefix`, innermost first."""
-    leases = (lease for lease, _ in _current.get() if not lease.is_abandoned)
+    leases = (lease for lease, _ in _current.get() if not lease.state.is_abandoned)
     return [lease for lease in leases if lease.arguments.scope.startswith(scope_prefix)]
 
 
 def set_current(lease: Lease, grant: Grant) -> None:
-    outer = [block for block in _current.get() if not block[0].is_abandoned]
+    outer = [block for block in _current.get() if not block[0].state.is_abandoned]
     _current.set(((lease, weakref.ref(grant)), *outer))
 
 

@@ -1,9 +1,13 @@
-"""Bounds a wait in PostgreSQL for a fence that another transaction of the same grant has locked.
+"""Bounds a wait for a fence that another transaction of the same grant has locked.
 
 The code that runs that transaction may in turn be waiting for the caller, for example for the
-result of the caller's thread. PostgreSQL cannot see such a deadlock, and keepalives would hold the
-scope forever. The only sign of the deadlock is that the transaction stays idle. The wait itself
-remains a lock wait in the server, which serves waiters in order and detects real deadlocks.
+result of the caller's thread. The database cannot see such a deadlock, and keepalives would hold
+the scope forever.
+
+`unblocked` and `unnested` wait in this process, for transactions that are likely to wait for the
+caller. For any other, the only sign of a deadlock is that it stays idle. `wait_for_fence` looks for
+that. Its wait remains a lock wait in PostgreSQL, which serves waiters in order and detects real
+deadlocks.
 """
 
 from __future__ import annotations
@@ -11,13 +15,20 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Awaitable
+from concurrent.futures import Future
 from typing import Callable
 
+from ._calls import calls
 from ._drivers import Driver, Row, diagnose
 from ._errors import UsageError
 from ._lease import Lease
-from ._transactions import Admitted, TransactionIdentity
+from ._reply import Reply
+from ._session import POLL_MS_LAST
+from ._transactions import Admitted, TransactionIdentity, Transactions
 
+#: If a call was started inside a SQLite transaction that another task or thread may end, the call
+#: waits this long for that transaction. The wait is bounded because a deadlock cannot be detected.
+_NESTED_WAIT_SECONDS = 10.0
 #: How long the blocking transaction may stay idle, if the waiting call was started from code inside
 #: that transaction.
 _IDLE_SECONDS_AROUND = 10.0
@@ -31,6 +42,50 @@ _HAS_TIMEOUT = "SELECT pg_catalog.current_setting('statement_timeout') <> '0'"
 _IDLE_SECONDS = """SELECT CASE WHEN state = 'active' THEN 0
     ELSE pg_catalog.date_part('epoch', pg_catalog.clock_timestamp() - state_change) END
     FROM pg_catalog.pg_stat_activity WHERE pid = CAST(:backend AS integer)"""
+
+
+def unblocked(lease: Lease, identity: TransactionIdentity) -> Future[str]:
+    """Returns a future that completes when no earlier transaction blocks `identity`.
+
+    An earlier transaction is one that a previous `with` block of this grant left open. Usually
+    only the caller can end such a transaction, so a wait in the database would never end. But
+    another thread of a pool may commit it, so the future fails only after the block's `wait`.
+    """
+    message = (
+        f"{lease.arguments.scope!r} is kept for a transaction that this thread or task admitted "
+        "earlier on another connection to this database, and this call would wait for it; "
+        "commit that transaction first, or use its connection and give no `barriers`"
+    )
+    return _when_ended(lease, lease.earlier, identity, lease.arguments.wait, message)
+
+
+def unnested(lease: Lease, around: Transactions, identity: TransactionIdentity) -> Future[str]:
+    """Like `unblocked`, but waits for `around`: the transactions that enclose the caller."""
+    message = (
+        f"this call runs inside a transaction that has admitted {lease.arguments.scope!r} on "
+        "another connection to this database, and would wait for it; write on that "
+        "transaction's connection, or end it first"
+    )
+    wait = 0 if around.callers_blocks().blocker_of(identity) else _NESTED_WAIT_SECONDS
+    return _when_ended(lease, around, identity, wait, message)
+
+
+def _when_ended(
+    lease: Lease, others: Transactions, identity: TransactionIdentity, wait: float, message: str
+) -> Reply:
+    reply = Reply()
+    deadline = time.monotonic() + wait
+
+    def poll() -> None:
+        if not others.blocker_of(identity):
+            reply.settle()
+        elif lease.state.has_left or time.monotonic() >= deadline:
+            reply.settle(UsageError(message))
+        else:
+            calls().post(poll, POLL_MS_LAST)
+
+    poll()
+    return reply
 
 
 async def wait_for_fence(

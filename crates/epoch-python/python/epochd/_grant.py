@@ -15,16 +15,38 @@ from ._guard import Guard
 from ._guard_execute import execute
 from ._guard_postgres import PostgresGuard
 from ._guard_sqlite import SqliteGuard
-from ._lease import Lease, Lost
+from ._intents import require_stable, task_intent
+from ._lease import Lease
 from ._objects.granted import Objects
 from ._objects.store import ObjectStore
 from ._records import GrantRecords
-from ._settings import Path
+from ._settings import Duration, Path
 from ._write import Admission, Executed, Write, as_bytes, intent_id
 
 #: A challenge becomes an audience of the certificate. If any text passed, a service could get a
 #: certificate that is meant for another service.
 _CHALLENGE = re.compile(r"epochd-challenge:[A-Za-z0-9_-]{1,64}")
+
+
+class Lost:
+    """Tells whether a grant is lost or released. Use it as a bool, or as a threading.Event."""
+
+    def __init__(self, lease: Lease) -> None:
+        self._lease = lease
+
+    def is_set(self) -> bool:
+        return self._lease.loss() is not None
+
+    def wait(self, timeout: Duration | None = None) -> bool:
+        """Blocks until the grant is lost, at most for `timeout`. Returns whether it is lost."""
+        limit = None if timeout is None else _settings.seconds("timeout", timeout)
+        return self.is_set() or self._lease.state.over.wait(limit) or self.is_set()
+
+    def __bool__(self) -> bool:
+        return self.is_set()
+
+    def __repr__(self) -> str:
+        return f"<epochd.Lost {self.is_set()}>"
 
 
 class Grant(GrantRecords):
@@ -137,7 +159,7 @@ class Grant(GrantRecords):
                 "a local activity runs again as a new step after its worker's crash, so it has no "
                 "task intent; use an ordinary activity, or name the intent after a business key"
             )
-        return self._lease.task_intent(step)
+        return task_intent(self._lease, step)
 
     @overload
     def admit(
@@ -376,7 +398,7 @@ class Grant(GrantRecords):
         payload: bytes | str | None,
         expected_revision: int | None,
     ) -> Write:
-        self._lease.require_stable(intent)
+        require_stable(self._lease, intent)
         return Write(self._scope_of(scope), intent, payload, expected_revision)
 
     def _scope_of(self, scope: str | None) -> str:

@@ -13,10 +13,11 @@ from contextlib import (
 )
 from typing import TypeVar
 
+from ._calls import log
 from ._drivers import Driver, diagnose, is_disconnect
 from ._errors import Error, GrantLost, IntentReused, Refused, Superseded, UsageError, upgrade_step
-from ._intents import OTHER_STATEMENT, IntentUse
-from ._lease import Lease, log
+from ._intents import OTHER_STATEMENT, IntentUse, use_of
+from ._lease import Lease
 from ._transactions import Admitted, TransactionIdentity
 from ._write import Admission, Write
 
@@ -108,8 +109,8 @@ class Guard(ABC):
                     if not self.driver.is_rollback_requested():
                         self._require_unmarked()
                         has_ended_early = not await self._is_intact()
-                        if self.lease.outlived is not None and not has_ended_early:
-                            raise self.lease.outlived
+                        if (outlived := self.lease.job.loss()) and not has_ended_early:
+                            raise outlived
                         # The end of `block` commits, and `after_block` sees the outcome.
                         after_block.enter_context(self.lease.commits.committing(self.is_stored))
             if has_ended_early:
@@ -165,7 +166,7 @@ class Guard(ABC):
             if write.payload is None:
                 refusal.args = (f"{refusal}; {OTHER_STATEMENT}",)
             raise
-        use = self.lease.use_of(write, self.database)
+        use = use_of(self.lease, write, self.database)
         if use is None:
             return admission
         if admission.replayed and use.is_reused_by(write.statement):

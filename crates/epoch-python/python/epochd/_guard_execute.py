@@ -28,7 +28,7 @@ from ._guard_postgres import (
     VERSION,
     admit_values,
 )
-from ._intents import is_task_intent
+from ._intents import is_task_intent, use_of
 from ._one_statement import require_one_statement
 from ._statement_digest import statement_digest
 from ._transactions import Admitted
@@ -55,7 +55,7 @@ async def execute(guard: Guard, write: Write, statement: Statement) -> Executed:
 async def _execute(guard: Guard, write: Write, statement: Statement) -> Executed:
     if await _can_pipeline(guard):
         database = guard.lease.cluster.courier.databases[await guard.driver.route()]
-        use = guard.lease.use_of(write, database)
+        use = use_of(guard.lease, write, database)
         with use.in_pipeline(write.statement) if use else nullcontext():
             if executed := await _pipeline(guard, write, statement):
                 if use:

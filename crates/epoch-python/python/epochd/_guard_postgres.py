@@ -19,7 +19,7 @@ from ._errors import (
     from_json,
     upgrade_step,
 )
-from ._fence_wait import wait_for_fence
+from ._fence_wait import unblocked, unnested, wait_for_fence
 from ._guard import REFUSED, ROLLED_BACK, Guard, KeysImported
 from ._transactions import TransactionIdentity, name_of
 from ._write import Admission, Write
@@ -283,8 +283,8 @@ class PostgresGuard(Guard):
                     self._set = self._chain = None
                 raise
 
-        await self.driver.result(self.lease.unblocked(identity))
-        await self.driver.result(self.lease.unnested(others.callers_blocks(), identity))
+        await self.driver.result(unblocked(self.lease, identity))
+        await self.driver.result(unnested(self.lease, others.callers_blocks(), identity))
         return await wait_for_fence(self.driver, self.lease, identity, lock)
 
     async def _call_when_ready(self, function: str, values: dict[str, Any]) -> Row:

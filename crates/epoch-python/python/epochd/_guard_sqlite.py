@@ -9,6 +9,7 @@ from typing import Any
 from . import _native
 from ._drivers import Driver, Row
 from ._errors import NotReady, Refused, UsageError, from_json, translated
+from ._fence_wait import unnested
 from ._guard import REFUSED, Guard
 from ._transactions import TransactionIdentity
 from ._verify import now_ms, verified
@@ -194,7 +195,7 @@ class SqliteGuard(Guard):
             connection_id = await self.driver.connection_id()
             self.identity = TransactionIdentity(file, connection_id)
             around = self.lease.transactions.apart_from(connection_id).around_caller()
-            await self.driver.result(self.lease.unnested(around, self.identity))
+            await self.driver.result(unnested(self.lease, around, self.identity))
         await lock(self.driver)
 
     async def _require_writable_tables(self) -> None:

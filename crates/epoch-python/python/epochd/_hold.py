@@ -10,15 +10,16 @@ from typing import Any, Callable, TypeVar, cast
 
 from ._attempt import Attempt, replacement
 from ._barriers import end_reads, end_reads_async, raise_barriers, raise_barriers_async
-from ._calls import awaitable
+from ._calls import awaitable, calls, wait_for_all, wait_for_all_async
 from ._canceller import Canceller
 from ._current import set_current, unset_current
 from ._drivers import is_disconnect
-from ._errors import ABORTED, AttemptReplaced, GrantLost, Superseded, UsageError
+from ._errors import ABORTED, AttemptReplaced, GrantLost, ScopeHeld, Superseded, UsageError
 from ._gateway.ending import raise_ending
 from ._grant import Grant
-from ._lease import Lease, release, release_async, wait_for_all, wait_for_all_async
-from ._session import RELEASE_SECONDS
+from ._lease import Lease
+from ._lease_list import held_leases, release, release_async, start
+from ._session import RELEASE_SECONDS, sessions_of
 from ._transactions import Transactions
 
 Method = TypeVar("Method", bound=Callable[..., Any])
@@ -67,7 +68,7 @@ class Hold:
         try:
             if lease.arguments.wait:
                 end_reads(self._barriers)
-            lease.start()
+            start(lease)
             grant = self._take_grant(lease)
             if barriers := self._missing_barriers(lease):
                 raise_barriers(grant, barriers)
@@ -89,11 +90,11 @@ class Hold:
         traceback: TracebackType | None,
     ) -> None:
         lease = self._leave()
-        if lease.is_inherited:
+        if lease.state.is_inherited:
             return
         admitted = lease.transactions
         loss = _end(lease, error)
-        wait_for_all([lease.released], _release_timeout(error))
+        wait_for_all([lease.state.released], _release_timeout(error))
         if attempt := _attempt_to_ask(lease):
             attempt.ask()
         _raise_explained_loss(lease, loss, error)
@@ -105,8 +106,8 @@ class Hold:
         try:
             if lease.arguments.wait:
                 await end_reads_async(self._barriers)
-            lease.start()
-            await awaitable(lease.granted)
+            start(lease)
+            await awaitable(lease.state.granted)
             grant = self._take_grant(lease)
             if barriers := self._missing_barriers(lease):
                 await raise_barriers_async(grant, barriers)
@@ -135,7 +136,7 @@ class Hold:
         # `async with` drops the bound method before it awaits the result, which would abandon the
         # lease. So the lease is ended here, outside the coroutine.
         lease = self._leave()
-        if lease.is_inherited:
+        if lease.state.is_inherited:
             return _nothing()
         was_cancelled_by_loss = self._canceller.stop(error)
         admitted = lease.transactions
@@ -145,7 +146,7 @@ class Hold:
             return _nothing()
 
         async def finish() -> None:
-            await wait_for_all_async([lease.released], _release_timeout(error))
+            await wait_for_all_async([lease.state.released], _release_timeout(error))
             if attempt := _attempt_to_ask(lease):
                 await attempt.ask_async()
             _raise_explained_loss(lease, loss, None if was_cancelled_by_loss else error)
@@ -164,7 +165,8 @@ class Hold:
         return self._lease
 
     def _take_grant(self, lease: Lease) -> Grant:
-        lease.require_granted()
+        _require_granted(lease)
+        lease.enter()
         self._grant = Grant(lease)
         # Without a `with` statement, as in an ExitStack, the lease lasts as long as the `Hold` or
         # the `Grant` is alive.
@@ -185,19 +187,60 @@ class Hold:
         return self._lease
 
 
+def _require_granted(lease: Lease) -> None:
+    """Waits for the scope, and raises if it was not granted."""
+    try:
+        lease.state.granted.result()
+    except AttemptReplaced as refusal:
+        if lease.attempt is None or lease.is_step:
+            lease.explain(refusal)
+            raise
+        lease.attempt.replaced_by = refusal.replaced_by
+        raise lease.attempt.replacement(refusal) from None
+    except ScopeHeld as held:
+        raise _explained(lease, held) from None
+    except UsageError:
+        if calls().is_exiting:
+            # SystemExit ends a daemon thread without printing a traceback.
+            raise SystemExit from None
+        raise
+
+
+def _explained(lease: Lease, held: ScopeHeld) -> ScopeHeld:
+    """Replaces the cluster's message, which cannot say why this process may keep the scope."""
+    scope = lease.arguments.scope
+    is_delayed = held.reason == "LOCK_DELAYED"
+    state = "is in its last holder's lock delay" if is_delayed else "has another holder"
+    next_step = "try again later, or give more `wait`"
+    if any(other.is_kept_for(lease.cluster) for other in sessions_of(scope)):
+        state = "is kept for an open transaction of another task or thread of this process"
+        next_step = (
+            "commit that first, or take the scope in the same task both times: "
+            "asyncio.gather starts new tasks, and so does wait_for before Python 3.12"
+        )
+    elif any(
+        step.is_step and lease.attempt and step.attempt is lease.attempt
+        for step in held_leases()
+        if step.arguments.scope == scope
+    ):
+        state = "is held by the grant that this step has resumed"
+        next_step = "use current_grant() instead of a new grant"
+    message = f"{scope!r} {state}, after a wait of {lease.arguments.wait:g} s; {next_step}"
+    return ScopeHeld(message, held.detail)
+
+
 def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
     """Ends the lease. If the grant was lost during the block, returns the error for that."""
     loss = lease.loss()
-    if loss is None and error is not None and is_disconnect(error):
-        # A successor may have terminated the connection before this worker noticed the loss, so
-        # check with the cluster.
-        lease.doubt()
-    if loss is None and error is None:
+    if loss is not None:
+        lease.end()
+    elif error is not None:
+        # A successor may have terminated the connection before this worker noticed the loss.
+        lease.end(asks_cluster=is_disconnect(error))
+    else:
         lease.succeed()
-        if lease.is_step and lease.attempt is not None:
-            # A replaced attempt must not report success, and its notice may still be on its way.
-            lease.doubt()
-    lease.end()
+        # A replaced attempt must not report success, and its notice may still be on its way.
+        lease.end(asks_cluster=lease.is_step and lease.attempt is not None)
     return loss
 
 
@@ -207,7 +250,7 @@ def _attempt_to_ask(lease: Lease) -> Attempt | None:
     The caller must ask the cluster whether a higher attempt has replaced that attempt. The worker
     alone cannot distinguish a replacement from an expiry. A step's loss names its cause already.
     """
-    if lease.is_step or not lease.granted.done() or lease.granted.exception():
+    if lease.is_step or not lease.state.was_granted:
         return None
     return None if lease.real_loss() is None else lease.attempt
 
@@ -225,8 +268,7 @@ def _raise_replacement(lease: Lease, error: BaseException | None) -> None:
 
 
 def _raise_step_replacement(lease: Lease, error: BaseException | None) -> None:
-    was_granted = lease.granted.done() and lease.granted.exception() is None
-    cause = lease.real_loss() if was_granted else error
+    cause = lease.real_loss() if lease.state.was_granted else error
     if not isinstance(cause, AttemptReplaced):
         return
     if lease.attempt is not None and (cause.replaced_by or 0) > lease.attempt.number:

@@ -1,19 +1,23 @@
-"""Notices a second action under one intent id, which the guard would skip as a replay.
+"""Derives a task's intent ids, and notices ids that would lose a write or repeat one.
 
-Without a payload, the guard cannot tell a retry from another action. But one attempt of a job does
-not retry a write that it knows to be stored.
+The guard would skip a second action under one intent id as a replay. Without a payload, it cannot
+tell a retry from another action. But one attempt of a job does not retry a write that it knows to
+be stored.
 """
 
 from __future__ import annotations
 
-import itertools
 import re
 from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from ._errors import IntentReused, upgrade_step
+from . import _native
+from ._errors import IntentReused, UsageError, translated, upgrade_step
+from ._lease import Lease
+from ._settings import text
+from ._write import Write
 
 #: How many uses this process remembers. A partition's worker may use intents without end.
 _USES_MAX = 16_384
@@ -25,13 +29,22 @@ OTHER_STATEMENT = (
     f'between the retries of one action, give payload="" {_STEP}'
 )
 
-#: Yields a number for each block that uses intents.
-block_numbers = itertools.count()
 #: The uses that are stored, or whose transaction is open, with the digest of their statement if
 #: they had one. The oldest comes first.
 _uses: OrderedDict[IntentUse, bytes | None] = OrderedDict()
 #: The uses whose pipeline is under way. Another write can see its commit before its answer arrives.
 _in_pipelines: list[tuple[IntentUse, bytes | None]] = []
+
+
+def task_intent(lease: Lease, name: str) -> str:
+    if lease.task is None:
+        raise UsageError(
+            f"the grant of {lease.arguments.scope!r} has no task; give task= and attempt=, or "
+            "take it inside epochd.attempt() or a Temporal worker with EpochdPlugin. A plain "
+            "thread inherits no task, and a local activity has none"
+        )
+    with translated():
+        return _native.task_intent(lease.task, text("step", name))
 
 
 def is_task_intent(intent: str) -> bool:
@@ -84,13 +97,31 @@ class IntentUse(NamedTuple):
         )
 
 
-def built_from_epoch(intent: str) -> str:
-    """Returns the error message for a step's intent id that contains the step's epoch."""
-    return (
-        f"the intent {intent!r} contains this step's epoch, which differs in the step's retry, so "
-        "the retry would repeat the write; use g.task_intent(), or build the id from g.run_id "
-        f"{upgrade_step('Number the steps of a run')}"
-    )
+def use_of(lease: Lease, write: Write, database: str) -> IntentUse | None:
+    """Returns the write's use of its intent, or None if its payload tells actions apart."""
+    if write.intent is None or write.presents_statement:
+        return None
+    if write.payload is not None and not (write.statement or is_task_intent(write.intent)):
+        return None
+    user = lease.intent_user
+    number = (lease.arguments.step or lease.arguments).attempt
+    if lease.attempt is not None and lease.attempt.number == number:
+        user = lease.attempt.intent_user
+    elif lease.is_step and number is not None:
+        user = (lease.task, number)
+    return IntentUse(user, database, write.scope, write.intent)
+
+
+def require_stable(lease: Lease, intent: object) -> None:
+    """Refuses a step's intent id that is built from its epoch."""
+    if not lease.is_step or not isinstance(intent, str):
+        return
+    if str(lease.first_epoch) in intent or str(lease.rank()[1]) in intent:
+        raise UsageError(
+            f"the intent {intent!r} contains this step's epoch, which differs in the step's retry, "
+            "so the retry would repeat the write; use g.task_intent(), or build the id from "
+            f"g.run_id {upgrade_step('Number the steps of a run')}"
+        )
 
 
 def needs_payload(kind: type) -> str:

@@ -17,6 +17,7 @@ from ._blocking import awaited, blocking, result
 from ._calls import calls
 from ._cluster import Cluster
 from ._errors import Error, GrantLost, Refused, UsageError, translated
+from ._intents import require_stable
 from ._lease import Lease
 from ._settings import Duration
 from ._write import as_bytes, intent_id
@@ -149,7 +150,7 @@ async def _write(lease: Lease, write: RecordWrite) -> RecordChange:
     """
     _require_valid(write)
     lease.check()
-    lease.require_stable(write.intent)
+    require_stable(lease, write.intent)
     start = functools.partial(_native.write_record, lease.cluster.native, lease.native, write)
     try:
         return RecordChange(**await _call(start))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from .._calls import log
 from .._errors import UsageError, from_gateway
+from .._intents import require_stable
 from .._lease import Lease
 from .tries import NAME_EACH_WRITE, Fields, Tries
 
@@ -22,7 +23,7 @@ class Call(Tries):
         self.digest = digest
         self._calls = lease.gateway_calls
         try:
-            lease.require_stable(intent)
+            require_stable(lease, intent)
         except UsageError as error:
             # An SDK or a framework may hide the error, so the block ends with it.
             self._calls.failure = self._calls.failure or error

@@ -15,6 +15,7 @@ from .._errors import (
     NotForwarded,
     upgrade_step,
 )
+from .._intents import task_intent
 from .._lease import Lease
 
 #: How long an earlier call is awaited by default. This is long enough for that call to use up a
@@ -56,7 +57,7 @@ class Tries:
         if self.lease.task is not None:
             # The gateway gives an unnamed write the step's name, and refuses it under another task.
             names_write = self.lease.is_step and not self.lease.has_unstable_task
-            fields["step" if names_write else "task"] = self.lease.task_intent("")
+            fields["step" if names_write else "task"] = task_intent(self.lease, "")
         if not self.may_write:
             # The call is still sent, because only the gateway knows whether it is a write, and
             # whether its intent took effect earlier. But a gateway that has not seen the successor

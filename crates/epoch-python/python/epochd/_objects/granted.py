@@ -12,6 +12,7 @@ from .. import _native
 from .._blocking import awaited, blocking, result
 from .._calls import log
 from .._errors import Error, GrantLost, Refused, Superseded, Unavailable, UsageError
+from .._intents import require_stable
 from .._lease import Lease
 from .._settings import Duration, Path, text
 from .._verify import verified
@@ -166,7 +167,7 @@ class Objects(ObjectReader):
             source = None if sources is None else next(sources)
             return await call(start(certificate, expected), lease, source, is_bulk=is_bulk)
 
-        self._lease.require_stable(write.intent)
+        require_stable(self._lease, write.intent)
         try:
             with self._held(write.intent):
                 accepted = await self._following(send)

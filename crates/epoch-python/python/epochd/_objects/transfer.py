@@ -48,7 +48,7 @@ async def call(
             lease.check()
         return is_wanted
 
-    over = Reply() if lease is None else lease.over
+    over = Reply() if lease is None else lease.state.over
     ticket, done = calls().expect()
     try:
         with translated():

@@ -125,7 +125,7 @@ def _limit_if_local(grant: Grant) -> None:
     if activity.info().is_local:
         # If its workflow task is lost, the next one gives it the position of a later time.
         grant._lease.has_unstable_task = True
-        calls().post(functools.partial(grant._lease.end_when, cancellation_check()))
+        calls().post(functools.partial(grant._lease.job.end_when, cancellation_check()))
 
 
 async def _fenced_for_child(step: _Step, client: Client | None) -> _Step:
