@@ -35,7 +35,6 @@ def sessions_on(connection: Any) -> list[Any]:
 def reload(session: Any, engine: Any) -> None:
     """Reloads the unmodified attributes of objects that came from `engine`, without a flush."""
     require_parts("sqlalchemy.Session", session)
-    require_parts("sqlalchemy.ColumnProperty", orm.ColumnProperty)
     if session._warn_on_events:
         # The caller is a mapper event inside a flush. The flush has already planned its statements
         # from these objects, so they must not change.
@@ -78,6 +77,7 @@ def _unchanged(state: Any) -> set[str]:
         # is based.
         kept.append(mapper.version_id_col)
     # Skip query_expression attributes, because only the original query can compute them.
+    require_parts("sqlalchemy.ColumnProperty", next(iter(mapper.column_attrs)))
     columns = [c for c in mapper.column_attrs if ("query_expression", True) not in c.strategy_key]
     keys = {attribute.key for attribute in (*columns, *mapper.relationships)}
     keys -= {mapper.get_property_by_column(column).key for column in kept}
