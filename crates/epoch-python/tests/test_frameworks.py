@@ -55,7 +55,7 @@ def write_guard_sql(folder: Path) -> None:
 
 @pytest.fixture(autouse=True)
 def pin(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("EPOCHD_PIN", os.environ["EPOCHD_TEST_PIN"])
+    monkeypatch.setenv("EPOCH_PIN", os.environ["EPOCHD_TEST_PIN"])
 
 
 class Project:

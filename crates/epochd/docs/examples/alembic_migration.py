@@ -16,7 +16,7 @@ down_revision = None
 def upgrade() -> None:
     guard = Path(__file__).with_name("guard.sql").read_text()
     op.get_bind().exec_driver_sql(guard, execution_options={"no_parameters": True})
-    op.execute(text("SELECT epoch_guard.pin(:pin)").bindparams(pin=os.environ["EPOCHD_PIN"]))
+    op.execute(text("SELECT epoch_guard.pin(:pin)").bindparams(pin=os.environ["EPOCH_PIN"]))
     op.execute("SELECT epoch_guard.allow('app')")
     op.execute("SELECT epoch_guard.protect('report', 'reports/{id}')")
     # A data migration.

@@ -15,7 +15,7 @@ class Migration(migrations.Migration):
     dependencies = [("reports", "0001_initial")]
     operations = [
         migrations.RunSQL([GUARD]),
-        migrations.RunSQL([("SELECT epoch_guard.pin(%s)", [os.environ["EPOCHD_PIN"]])]),
+        migrations.RunSQL([("SELECT epoch_guard.pin(%s)", [os.environ["EPOCH_PIN"]])]),
         migrations.RunSQL("SELECT epoch_guard.allow('app')"),
         migrations.RunSQL("SELECT epoch_guard.protect('reports_report', 'reports/{id}')"),
         # A data migration.

@@ -44,7 +44,6 @@ class Cluster:
         self.env: dict[str, str] = {
             "EPOCHCTL_ENDPOINTS": ",".join(self.endpoints),
             "EPOCH_PIN": self.pin,
-            "EPOCHD_PIN": self.pin,
         }
         self._databases: dict[tuple[str, str], GuardedDatabase] = {}
         self._unaware: list[Session] = []

@@ -11,7 +11,7 @@ from .._cluster import Redirect, redirects
 
 #: The variables that name a cluster, its credentials, a grant, a guard's database or a ledger.
 _OF_A_CLUSTER = re.compile(
-    r"EPOCHCTL_(?!BIN$).*|EPOCHD_PIN"
+    r"EPOCHCTL_(?!BIN$).*"
     r"|EPOCH(_(PIN|LEDGER|SCOPE|SESSION|CERT_FILE|LEASE_FILE|PROGRESS_FILE))?"
     r"|EPOCH_(TASK|ATTEMPT|TASK_INTENT|RUN_ID|STEP)"
 )
