@@ -55,4 +55,9 @@ impl ClientTransport {
         }
         Arc::clone(&pool)
     }
+
+    /// Returns the pool as it is, even if its runtime has shut down.
+    pub(crate) fn last_pool(&self) -> Arc<NodePool> {
+        Arc::clone(&lock(&self.pool))
+    }
 }

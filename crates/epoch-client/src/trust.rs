@@ -43,7 +43,7 @@ const BLOCKED_POLL: Duration = Duration::from_millis(5);
 ///
 /// The follower fetches at its start, then at least every 5 s, and when
 /// a certificate has an unknown key. While no node answers, it uses its last bundle until that
-/// expires; then it refuses everything. It skips a node that offers older bundles than it has seen.
+/// expires; then it refuses everything. It skips a node that offers earlier bundles than it has seen.
 #[derive(Debug, Clone)]
 pub struct TrustFollower {
     shared: Arc<SharedFollower>,
@@ -70,10 +70,18 @@ impl SharedFollower {
         self.is_cut_off.load(Ordering::Relaxed)
     }
 
+    fn has_bundle(&self) -> bool {
+        let verifier = self.verifier.verifier();
+        verifier.trust().and_then(Trust::bundle).is_some()
+    }
+
     /// Whether certificates may be verified. While the follower is behind, this blocks for as long
     /// as [`TrustFollower::verify`] would wait.
     fn is_current(&self) -> bool {
         if let Some(limit) = self.schedule.behind() {
+            if !self.has_bundle() {
+                return false;
+            }
             let deadline = epoch_os::clock::boot() + limit;
             loop {
                 std::thread::sleep(BLOCKED_POLL);
@@ -158,8 +166,8 @@ impl TrustFollower {
     /// For a certificate that names a later incarnation, it does so at most once a second.
     ///
     /// After the start, and if the process was frozen and missed a fetch, a key may have been
-    /// retired meanwhile. Calls then wait until a new fetch succeeds. If every node has failed for
-    /// 10 s, the cluster counts as down, and the last bundle is used.
+    /// retired meanwhile. Calls then wait until a majority of the client's endpoints has answered a
+    /// new fetch. After 10 s without that, the cluster counts as down, and the last bundle is used.
     ///
     /// # Errors
     /// The same errors as [`Verifier::verify`](epoch_core::Verifier::verify). The error is
@@ -187,9 +195,10 @@ impl TrustFollower {
     }
 
     /// Waits while the follower is behind: see `trust/schedule.rs`. Fails if it still is.
+    /// A follower without a bundle refuses everything, so its callers have no reason to wait.
     async fn catch_up(&self) -> Result<(), VerifyError> {
         let schedule = &self.shared.schedule;
-        let Some(limit) = schedule.behind() else {
+        let Some(limit) = schedule.behind().filter(|_| self.shared.has_bundle()) else {
             return Ok(());
         };
         let mut fetched = self.fetched.clone();

@@ -10,6 +10,7 @@ use epoch_core::{
     StatementKind, TextKind, Validity,
 };
 use epoch_os::clock::unix_ms;
+use tokio::runtime::Runtime;
 
 use super::*;
 use crate::trust::INTERVAL_MAX;
@@ -207,12 +208,9 @@ async fn a_rolled_back_node_is_skipped_for_the_next() {
     let [old, new] = rotated();
     serve(&stale, &[&old]);
     serve(&other, &[&old]);
-    serve(&good, &[&old, &new]);
+    serve(&good, &[&old]);
     let follower = start(&[&good, &stale, &other], TrustSettings::default()).await;
-    assert_eq!(
-        (fetches(&good), fetches(&stale), fetches(&other)),
-        (0, 1, 1)
-    );
+    serve(&good, &[&old, &new]);
     // Only the newer bundle has this key. The fetch continues past a node that is behind.
     let newer = certificate(1, 4, 0);
     assert_eq!(rejection(&follower, &newer).await, None);
@@ -255,6 +253,24 @@ async fn without_nodes_it_has_no_bundle_at_first_and_later_keeps_its_last_until_
     let later_ms = unix_ms() + (LIFETIME_S + 60) * 1_000;
     let expired = follower.verify(&token, later_ms).await;
     assert!(matches!(expired, Err(VerifyError::BundleExpired { .. })));
+}
+
+#[test]
+fn a_follower_does_not_take_over_the_connections_of_a_client_whose_runtime_has_ended() {
+    let elsewhere = Runtime::new().unwrap();
+    let node = elsewhere.block_on(FakeNode::start_on_tcp());
+    let [old, new] = rotated();
+    serve(&node, &[&old]);
+    let (client, follower) = Runtime::new().unwrap().block_on(async {
+        let client = Client::connect([node.endpoint.clone()], Options::default()).unwrap();
+        let started = TrustFollower::start(client.clone(), root(1).pin(), TrustSettings::default());
+        (client, started.await.unwrap())
+    });
+    serve(&node, &[&old, &new]);
+    // The unknown key causes a fetch.
+    let rejected = elsewhere.block_on(rejection(&follower, &certificate(1, 4, 0)));
+    assert_eq!(rejected, None);
+    assert!(client.transport().last_pool().runtime_has_ended());
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,9 +11,10 @@ use std::thread;
 use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ConstantBuilder};
-use epoch_core::{Bundle, BundleRank, StatementError, Trust, TrustError};
+use epoch_core::{Bundle, BundleRank, SignedBundle, StatementError, Trust, TrustError};
 use epoch_proto::v1::quorum_service_client::QuorumServiceClient;
 use epoch_proto::{ClusterName, v1};
+use futures::{StreamExt as _, stream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -24,7 +25,7 @@ use super::chain::{BundleChain, ChainError};
 use super::cut_off::Rivals;
 use super::schedule::Turn;
 use super::{INTERVAL_MAX, SharedFollower, store};
-use crate::transport::pool::RemoteNode;
+use crate::transport::pool::{NodePool, RemoteNode};
 use crate::transport::status::within;
 
 /// The thread's name. Linux allows at most 15 bytes.
@@ -41,8 +42,21 @@ pub(super) struct Fetcher {
 #[derive(Debug, Default)]
 struct Offers {
     has_valid_chain: bool,
+    /// Whether a majority of the configured nodes had a valid chain.
+    has_majority: bool,
     /// The highest rank of a rival: see `cut_off.rs`.
     rival: Option<BundleRank>,
+}
+
+/// How much a fetch has found out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FetchOutcome {
+    /// No node had a valid chain.
+    Failed,
+    /// Only a minority had one. A node that has lost the others still serves a retired key.
+    Unconfirmed,
+    /// The trusted bundle is the newest: of a majority, one node has that, or a quorum has said so.
+    Confirmed,
 }
 
 /// Why one node's chain was not adopted.
@@ -94,17 +108,18 @@ impl Fetcher {
         let mut had_succeeded = true;
         loop {
             let turn = shared.schedule.begin();
-            let succeeded = tokio::select! {
-                succeeded = Box::pin(self.fetch(turn)) => succeeded,
+            let outcome = tokio::select! {
+                outcome = Box::pin(self.fetch(turn)) => outcome,
                 never = shared.schedule.tick() => match never {},
             };
+            let succeeded = outcome != FetchOutcome::Failed;
             if had_succeeded && !succeeded {
                 tracing::warn!("no node has valid trust bundles; keeping the last one");
             }
             had_succeeded = succeeded;
-            // A follower that refuses everything has no reason to make its callers wait.
-            let refuses_all = shared.is_cut_off() || self.bundle().is_none();
-            shared.schedule.end(turn, succeeded || refuses_all);
+            // A follower that is cut off refuses everything, so its callers have no reason to wait.
+            let ends_wait = outcome == FetchOutcome::Confirmed || shared.is_cut_off();
+            shared.schedule.end(turn, ends_wait);
             fetched.send_replace(turn.number);
             shared.schedule.pause(self.interval()).await;
         }
@@ -126,25 +141,17 @@ impl Fetcher {
         spread.build().next().unwrap_or(shortest)
     }
 
-    /// Adopts what is new, decides whether the follower is cut off, and stores both. Returns
-    /// whether any node's chain was valid.
-    async fn fetch(&mut self, turn: Turn) -> bool {
+    /// Adopts what is new, decides whether the follower is cut off, and stores both.
+    async fn fetch(&mut self, turn: Turn) -> FetchOutcome {
         let nodes = self.nodes(turn).await;
         let Some(before) = self.shared.verifier.trust() else {
-            return false;
+            return FetchOutcome::Failed;
         };
         let was_astray = self.is_client_astray(&before);
         let is_thorough = turn.is_on_demand || was_astray;
-        // A node that is cut off from the others still serves a retired key. Of a majority, at least
-        // one has the newest bundle.
-        let answers_min = if turn.is_behind {
-            self.own_nodes.len() / 2 + 1
-        } else {
-            1
-        };
-        let offers = self.ask_in_turn(&nodes, answers_min, is_thorough).await;
+        let offers = self.ask(&nodes, &before, turn, is_thorough).await;
         let Some(after) = self.shared.verifier.trust() else {
-            return false;
+            return FetchOutcome::Failed;
         };
         let was_cut_off = self.shared.is_cut_off();
         let rivals = &mut self.rivals;
@@ -160,7 +167,7 @@ impl Fetcher {
             && is_astray
             && let Some(name) = name_of(&after)
         {
-            self.shared.client.transport().pool().return_to(name);
+            self.pool().return_to(name);
         }
         let is_cut_off = is_in_doubt && !has_quorum;
         self.shared.is_cut_off.store(is_cut_off, Ordering::Relaxed);
@@ -168,61 +175,80 @@ impl Fetcher {
             self.save(move |path| store::save_with_mark(&after, is_cut_off, path))
                 .await;
         }
-        offers.has_valid_chain
+        if offers.has_majority || has_quorum {
+            FetchOutcome::Confirmed
+        } else if offers.has_valid_chain {
+            FetchOutcome::Unconfirmed
+        } else {
+            FetchOutcome::Failed
+        }
+    }
+
+    /// The client's pool. It is never reconnected from here, because the client's calls would then
+    /// run on this thread, and break when the follower is dropped.
+    fn pool(&self) -> Arc<NodePool> {
+        self.shared.client.transport().last_pool()
     }
 
     /// Returns the nodes to ask, starting at a different one each time.
     async fn nodes(&mut self, turn: Turn) -> Vec<Arc<RemoteNode>> {
-        let client = &self.shared.client;
-        let pool = client.transport().pool();
+        let pool = self.pool();
         // Connect anew after a freeze. The nodes have closed the idle connections meanwhile, or a
         // firewall has forgotten them.
         if turn.is_first_awake {
             self.own_nodes = pool.for_follower();
         }
-        if let Err(error) = client.look_up_endpoints().await {
+        if let Err(error) = pool.look_up_endpoints().await {
             tracing::debug!(%error, "no trust bundles from any node");
             return Vec::new();
         }
         let leader = pool.known().into_iter().skip(self.own_nodes.len());
         let mut nodes: Vec<_> = self.own_nodes.iter().cloned().chain(leader).collect();
-        // The leader's connection runs on the caller's runtime, which a guard blocks while the
-        // follower is behind. So the leader then comes last.
-        let rotating = match turn.is_behind {
-            true => self.own_nodes.len(),
-            false => nodes.len(),
-        };
-        let first = usize::try_from(turn.number).unwrap_or(0) % rotating.max(1);
-        nodes[..rotating].rotate_left(first);
+        let first = usize::try_from(turn.number).unwrap_or(0) % nodes.len().max(1);
+        nodes.rotate_left(first);
         nodes
     }
 
     /// Whether the client's other calls have gone on to a later incarnation than the trusted one.
     /// If that was a trial restore, the client would refuse the real cluster for good.
     fn is_client_astray(&self, trust: &Trust) -> bool {
-        let home = self.shared.client.transport().pool().home();
+        let home = self.pool().home();
         let names = home.zip(name_of(trust));
         names.is_some_and(|(home, trusted)| home != trusted && home.continues(trusted))
     }
 
-    /// Tries the nodes until `answers_min` of them have a valid chain. If `is_thorough`, one chain
-    /// must be newer too.
-    async fn ask_in_turn(
+    /// Asks the nodes in turn, until one has a valid chain. If `is_thorough`, one chain must be
+    /// newer too.
+    ///
+    /// While the follower is behind, it needs a majority. Its callers wait, so it asks all at once.
+    async fn ask(
         &self,
         nodes: &[Arc<RemoteNode>],
-        answers_min: usize,
+        before: &Trust,
+        turn: Turn,
         is_thorough: bool,
     ) -> Offers {
-        let mut offers = Offers::default();
-        let (mut answers, mut has_newer) = (0, false);
+        let mut fetches = Vec::new();
         for node in nodes {
+            fetches.push(async move { (node, self.fetch_from(node, before).await) });
+        }
+        let at_once = if turn.is_behind { nodes.len() } else { 1 };
+        let mut answers = stream::iter(fetches).buffer_unordered(at_once.max(1));
+        let mut offers = Offers::default();
+        let mut own_answers = 0;
+        let mut has_newer = false;
+        while let Some((node, answer)) = answers.next().await {
             let endpoint = &node.endpoint;
-            match self.fetch_from(node).await {
+            match answer {
                 Ok(newer) => {
+                    // The leader's own address does not count: it may lead to a configured node.
+                    if self.own_nodes.iter().any(|own| Arc::ptr_eq(own, node)) {
+                        own_answers += 1;
+                    }
                     offers.has_valid_chain = true;
-                    answers += 1;
+                    offers.has_majority = own_answers * 2 > self.own_nodes.len();
                     has_newer |= newer;
-                    if answers >= answers_min && (has_newer || !is_thorough) {
+                    if (offers.has_majority || !turn.is_behind) && (has_newer || !is_thorough) {
                         break;
                     }
                 }
@@ -243,8 +269,13 @@ impl Fetcher {
         offers
     }
 
-    /// Adopts one node's bundles and statements. Returns whether any was new.
-    async fn fetch_from(&self, node: &RemoteNode) -> Result<bool, BundleFetchError> {
+    /// Adopts one node's bundles and statements. Returns whether any was new. `before` is the trust
+    /// with which this fetch began.
+    async fn fetch_from(
+        &self,
+        node: &RemoteNode,
+        before: &Trust,
+    ) -> Result<bool, BundleFetchError> {
         let (client, verifier) = (&self.shared.client, &self.shared.verifier);
         let current = self.bundle();
         // Fetch the newest known bundle too, to detect a node that has a different bundle with that
@@ -252,12 +283,18 @@ impl Fetcher {
         let known = current.as_ref().map_or(0, |bundle| bundle.rank().sequence);
         let after = known.saturating_sub(1);
         let mut chain = BundleChain::read_from(client, node, after).await?;
-        let mut adopted = verifier.adopt(&chain.bundles);
+        let adopt = |bundles: &[SignedBundle]| match verifier.adopt(bundles) {
+            // A node that another has overtaken in this fetch still counts toward the majority.
+            // Otherwise the order of the answers would decide.
+            Err(TrustError::Rollback { .. }) if before.clone().adopt(bundles).is_ok() => Ok(false),
+            adopted => adopted,
+        };
+        let mut adopted = adopt(&chain.bundles);
         if after > 0 && adopted.is_err() {
             // Read from the start: the chain may belong to a new incarnation, or the root key may
             // have restarted it.
             chain = BundleChain::read_from(client, node, 0).await?;
-            adopted = verifier.adopt(&chain.bundles);
+            adopted = adopt(&chain.bundles);
         }
         let has_new_signer = |offered: &Bundle| {
             let is_known = |kid| current.as_ref().is_some_and(|own| own.find(kid).is_some());

@@ -1,7 +1,7 @@
 //! Decides when the trust bundles are fetched, and whether callers must wait for that.
 //!
 //! Invariant: after the start or a freeze, the trust may be of any age. The follower is then
-//! *behind* until a fetch that began afterwards gets an answer, or until the cluster counts as
+//! *behind* until a majority answers a fetch that began afterwards, or until the cluster counts as
 //! down. One failed fetch does not show that, because the network may wake later than the process.
 
 use std::convert::Infallible;
@@ -83,7 +83,8 @@ struct CatchUp {
     first: u64,
     /// When the cluster counts as down, on the boot clock.
     outage_ms: u64,
-    /// Whether a fetch that counts has tried every node in vain. Until then there is no outage.
+    /// Whether a fetch that counts has tried every node without finding a majority. Until then there
+    /// is no outage.
     has_failed: bool,
 }
 
@@ -162,14 +163,14 @@ impl Schedule {
         }
     }
 
-    /// Records the end of a fetch.
-    pub(super) fn end(&self, turn: Turn, is_answered: bool) {
+    /// Records the end of a fetch, and whether it has found what callers wait for.
+    pub(super) fn end(&self, turn: Turn, ends_wait: bool) {
         let mut state = lock(&self.state);
         self.detect_freeze(&mut state);
         if let Some(catch_up) = &mut state.catch_up
             && turn.number >= catch_up.first
         {
-            match is_answered {
+            match ends_wait {
                 true => state.catch_up = None,
                 false => catch_up.has_failed = true,
             }

@@ -70,6 +70,65 @@ async fn a_node_that_lags_does_not_end_the_wait_after_a_freeze() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_lags_does_not_end_the_wait_while_the_others_fail() {
+    let nodes: [FakeNode; 3] = nodes();
+    let [old, new] = rotated();
+    let (clock, follower) = suspendable(&nodes.each_ref(), &old).await;
+    clock.suspend(SECOND * 15);
+    let failed = Proxy(tonic::Code::Unavailable);
+    for node in &nodes[1..] {
+        serve(node, &[&old, &new]);
+        node.reply::<BundleRequest>(&[failed, failed, failed, Serve]);
+    }
+    assert_key_1_is_retired(&follower).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_lags_is_not_trusted_for_being_the_first_to_answer_after_a_start() {
+    let [lagging, current, down] = nodes();
+    let [old, new] = rotated();
+    let failed = Proxy(tonic::Code::Unavailable);
+    serve(&lagging, &[&old]);
+    lagging.reply::<BundleRequest>(&[failed, Serve]);
+    serve(&current, &[&old, &new]);
+    current.reply::<BundleRequest>(&[failed, failed, failed, Serve]);
+    down.script().down = true;
+    let follower = start(&[&lagging, &current, &down], TrustSettings::default()).await;
+    assert_key_1_is_retired(&follower).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_freeze_neither_a_silent_node_nor_an_overtaken_one_delays_the_majority() {
+    for silent in 0..3 {
+        let nodes: [FakeNode; 3] = nodes();
+        let [old, new] = rotated();
+        let (clock, follower) = suspendable(&nodes.each_ref(), &old).await;
+        clock.suspend(SECOND * 15);
+        nodes[silent].reply::<BundleRequest>(&[Silence]);
+        nodes[(silent + 1) % 3].reply::<BundleRequest>(&[Late(100)]);
+        serve(&nodes[(silent + 2) % 3], &[&old, &new]);
+        let began = Instant::now();
+        assert_eq!(rejection(&follower, &certificate(1, 4, 0)).await, None);
+        assert_eq!(began.elapsed().as_secs(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_majority_the_newest_bundle_of_a_minority_is_used_after_the_wait() {
+    let nodes: [FakeNode; 3] = nodes();
+    let [old, new] = rotated();
+    let (clock, follower) = suspendable(&nodes.each_ref(), &old).await;
+    clock.suspend(SECOND * 15);
+    serve(&nodes[0], &[&old, &new]);
+    for node in &nodes[1..] {
+        node.reply::<BundleRequest>(&[Silence]);
+    }
+    let began = Instant::now();
+    assert_eq!(rejection(&follower, &certificate(1, 4, 0)).await, None);
+    assert_eq!(began.elapsed().as_secs(), 10);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_answer_from_before_a_freeze_does_not_count() {
     // In the second round, the freeze hits the fetch that makes up for an earlier freeze.
     for earlier_freeze in [Duration::ZERO, MAX_AGE] {
@@ -122,11 +181,17 @@ async fn while_the_cluster_is_down_a_freeze_costs_one_bounded_wait() {
 
 #[tokio::test(start_paused = true)]
 async fn the_cluster_is_not_down_before_every_node_was_tried() {
-    let nodes: [FakeNode; 7] = nodes();
-    let (clock, follower) = suspendable(&nodes.each_ref(), &first(1)).await;
-    for node in &nodes {
-        node.reply::<BundleRequest>(&[Silence]);
-    }
+    let node = FakeNode::start();
+    serve(&node, &[&first(1)]);
+    let clock = SuspendableClock::default();
+    let options = Options {
+        attempt_timeout: SECOND * 14,
+        ..clock.options()
+    };
+    let client = client_with(&[&node], options);
+    let started = TrustFollower::start(client, root(1).pin(), TrustSettings::default()).await;
+    let follower = started.unwrap();
+    node.reply::<BundleRequest>(&[Silence]);
     clock.suspend(MAX_AGE);
     let token = certificate(1, 1, 0);
     let rejected = rejection(&follower, &token).await;
