@@ -7,6 +7,10 @@ use tonic::Code;
 
 use crate::loss::{GrantLoss, Loss};
 
+/// How an error ends if its cause may be a node of a version before 0.2.0.
+pub(crate) const UPGRADE_THE_CLUSTER: &str = "the nodes must be of version 0.2.0 or later (upgrade \
+    step \"Stop a cluster older than 0.2.0\" in the changelog of 0.3.0)";
+
 /// Why a call failed. Its text says what happened; [`Error::next_step`] what to do.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{message}")]
@@ -95,6 +99,15 @@ impl Error {
 
     pub(crate) fn protocol(code: Code, message: impl Into<String>) -> Self {
         Self::new(ErrorKind::Protocol(code), message)
+    }
+
+    /// The error for an answer that does not repeat an option of its request. A node drops the fields
+    /// that it does not know, and carries out the rest of the call.
+    pub(crate) fn ignored(option: &str) -> Self {
+        let message =
+            format!("the node has carried out the call without {option}: {UPGRADE_THE_CLUSTER}");
+        Self::refused(Reason::Unimplemented, message)
+            .with_next_step("upgrade the cluster, and repeat the call")
     }
 
     pub(crate) fn malformed(rpc: &str, fault: impl Display) -> Self {

@@ -34,7 +34,7 @@ pub struct Event {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Ending {
-    /// The cause, such as `ttl`, `stall_limit` or `replaced`. A cluster below format 3 gives none.
+    /// The cause, such as `ttl`, `stall_limit` or `replaced`.
     pub cause: Option<String>,
     /// For the cause `replaced`, the attempt that replaced the holder.
     pub replaced_by: Option<AttemptNumber>,

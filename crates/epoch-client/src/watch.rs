@@ -92,14 +92,7 @@ impl Watch {
         Ok(self.next_with_ending().await?.0)
     }
 
-    /// Like [`next`](Self::next), but also returns why the epoch [`Event::ended`] has ended, such
-    /// as `ttl` or `stall_limit`. A cluster below format 3 gives no cause.
-    pub async fn next_with_cause(&mut self) -> Result<(Event, Option<String>), Error> {
-        let (event, ending) = self.next_with_ending().await?;
-        Ok((event, ending.cause))
-    }
-
-    /// Like [`next_with_cause`](Self::next_with_cause), with the cause's details.
+    /// Like [`next`](Self::next), but also returns why the epoch [`Event::ended`] has ended.
     pub async fn next_with_ending(&mut self) -> Result<(Event, Ending), Error> {
         loop {
             if let Some(event) = self.received.pop_front() {

@@ -35,10 +35,6 @@ pub struct ProposedWrite<'a> {
     pub revision: u64,
 }
 
-/// The former name of [`ProposedWrite`].
-#[deprecated = "renamed to `ProposedWrite`"]
-pub type Attempt<'a> = ProposedWrite<'a>;
-
 /// What to do with a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict<'a> {
@@ -76,7 +72,7 @@ pub enum Advance {
 /// whether its own intent took effect. The replay check comes before the revision check, because
 /// the write's first try has advanced the revision. A higher epoch raises the fence even if the
 /// write is a replay, or is refused for its intent, its revision or a missing holder. Otherwise an
-/// older holder could still write after the resource has seen the higher epoch.
+/// earlier holder could still write after the resource has seen the higher epoch.
 #[must_use]
 pub fn decide<'a>(write: &ProposedWrite<'a>) -> Decision<'a> {
     let certificate = write.certificate;

@@ -173,8 +173,6 @@ pub use bundle::{
 pub use cached_verifier::{CACHED_BYTES_MAX, CACHED_CERTIFICATES_MAX, CachedVerifier};
 pub use certificate::Certificate;
 pub use claims::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, Claims, ClaimsError, TOKEN_BYTES_MAX, issuer};
-#[expect(deprecated, reason = "released programs name it")]
-pub use decide::Attempt;
 pub use decide::{Advance, Decision, ProposedWrite, Verdict, decide, decide_advance};
 pub use fence::{Fence, Grant};
 pub use fence_text::{FENCE_TEXT_BYTES, FenceText, FenceTextError, admit, admit_barrier};

@@ -1,7 +1,7 @@
 //! The pins that a resource accepts while the cluster's root key is replaced.
 //!
 //! Invariant: the list is ordered from the oldest root key to the newest, and only the resource's
-//! owner extends it. No signature can tell which of two keys is the newer one, because the older
+//! owner extends it. No signature can tell which of two keys is the newer one, because the earlier
 //! key may be lost or stolen.
 
 use std::fmt;

@@ -202,12 +202,6 @@ impl RootKey {
         Ok(self)
     }
 
-    /// The former name of [`for_new_incarnation`](Self::for_new_incarnation).
-    #[deprecated = "renamed to `for_new_incarnation`"]
-    pub fn for_new_life(self, incarnation: Incarnation) -> Result<Self, RootKeyError> {
-        self.for_new_incarnation(incarnation)
-    }
-
     /// Signs the incarnation's first bundle, which has sequence number 1.
     ///
     /// # Errors

@@ -110,7 +110,7 @@ impl Trust {
     ///
     /// # Errors
     /// The chain is empty or has an invalid link. [`TrustError::Rollback`] if its newest bundle is
-    /// older than the current one. [`TrustError::Fork`] if it has a different bundle of the current
+    /// earlier than the current one. [`TrustError::Fork`] if it has a different bundle of the current
     /// rank.
     pub fn adopt(&mut self, chain: &[SignedBundle]) -> Result<bool, TrustError> {
         let newest = chain.last().ok_or(TrustError::EmptyChain)?.bundle();

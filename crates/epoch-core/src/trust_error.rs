@@ -84,7 +84,7 @@ pub enum TrustError {
         /// The refused bundle.
         rank: BundleRank,
     },
-    /// The chain's newest bundle is older than the trusted one.
+    /// The chain's newest bundle ranks below the trusted one.
     #[error(
         "the newest bundle offered is {offered}, {current} is trusted already; the node was \
          rolled back or lags: ask another one"

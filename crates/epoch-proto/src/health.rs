@@ -1,8 +1,7 @@
 //! Whether a cluster is healthy, and what to do if it is not.
 //!
 //! This is the only place that judges health. It reads nothing but one node's status, so the node's
-//! page, its metrics and `epochctl status` agree, and a status from an older node can be judged
-//! too.
+//! page, its metrics and `epochctl status` agree.
 
 mod backups;
 mod clocks;
@@ -40,7 +39,7 @@ pub const DEGRADED: &str = "degraded";
 pub const UNAVAILABLE: &str = "unavailable";
 
 /// Why an empty node that has a ticket is not ready. `epochctl status` recognises this text, also
-/// from older nodes, so it must not change.
+/// from nodes of the last release, so it must not change.
 pub const AWAITS_ENROLMENT: &str = "this node is empty, and waits for `epochctl cluster form`";
 /// Why a voter is not ready if it cannot sign certificates, and only one other voter can. Acquires
 /// through it succeed. `epochctl cluster form` recognises this text, and does not wait for the key.
@@ -117,7 +116,7 @@ pub fn assess(status: &StatusResponse) -> Health {
 
 /// Whether an acquire through the responding node succeeds.
 fn grants(status: &StatusResponse) -> bool {
-    // Check the clock separately, because nodes of the first release do not report their readiness.
+    // Check the clock separately, because a node that forwards acquires reports only that cause.
     let is_poisoned = status.clock.as_ref().is_some_and(|clock| clock.poisoned);
     status.leader.is_some()
         && nodes::takes_acquires(status)

@@ -75,9 +75,9 @@ async fn start_watches(cluster: &Cluster, count: u64) -> Result<JoinSet<Result<u
             readers.spawn(async move {
                 let mut events: Vec<Event> = Vec::new();
                 while events.last().is_none_or(|event| event.scope != LAST) {
-                    let (event, cause) = watch.next_with_cause().await?;
+                    let (event, ending) = watch.next_with_ending().await?;
                     events.push(Event {
-                        cause,
+                        cause: ending.cause,
                         ..event.into()
                     });
                 }

@@ -174,22 +174,16 @@ paged_rpcs! {
     list_sessions(ListSessionsRequest) -> ListSessionsResponse { sessions };
     /// Lists the held scopes, in byte order. A watch from the answer's cursor misses nothing that
     /// happened during the listing.
-    list(ListRequest) -> ListResponse { scopes } and merge_delayed;
+    list(ListRequest) -> ListResponse { scopes };
     /// Lists the records under a prefix, in byte order and without their values.
     record_list(ListRecordsRequest) -> ListRecordsResponse { records };
     /// Lists the history of grants. The grants that are still held come first, and then the ended
-    /// ones, latest first. The call fails with `INVALID_ARGUMENT` if the cluster has not been raised
-    /// to format 3.
+    /// ones, latest first.
     history(ListHistoryRequest) -> ListHistoryResponse { grants } and merge_history;
     /// Lists the principals, with their permissions, tokens and limits.
     list_permissions(ListPermissionsRequest) -> ListPermissionsResponse { principals };
     /// Lists the operators' actions, or the denials that one node remembers, newest first.
     audit(AuditRequest) -> AuditResponse { records };
-}
-
-/// An older leader ignores the request's `delayed`, so the answer confirms it only if every page does.
-fn merge_delayed(list: &mut v1::ListResponse, page: &v1::ListResponse) {
-    list.delayed = list.delayed.and(page.delayed);
 }
 
 fn merge_history(list: &mut v1::ListHistoryResponse, page: &v1::ListHistoryResponse) {
@@ -236,18 +230,5 @@ mod tests {
         }
         let grants = [(4, None), (3, Some(90)), (2, Some(80))];
         assert_eq!(list, page(&grants, 20, &gaps));
-    }
-
-    #[test]
-    fn one_page_of_an_older_leader_leaves_lock_delays_unconfirmed() {
-        let page = |delayed| v1::ListResponse {
-            delayed,
-            ..v1::ListResponse::default()
-        };
-        let mut list = page(Some(true));
-        for delayed in [None, Some(true)] {
-            v1::ListRequest::append(&mut list, page(delayed));
-        }
-        assert_eq!(list.delayed, None);
     }
 }

@@ -223,8 +223,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if `open_id` is not a UUID, or is a
-    /// placeholder such as all zeros: two programs would share one session. `UNIMPLEMENTED` if the
-    /// node has ignored `task` and `attempt`.
+    /// placeholder such as all zeros: two programs would share one session.
     pub async fn open(&self, mut request: v1::OpenRequest) -> Result<v1::Session, Error> {
         match &request.open_id {
             Some(given) => {
@@ -236,23 +235,10 @@ impl Client {
         let task = request.task.clone();
         let attempt = request.attempt;
         let opened = self.send_batched(Repeatable, &request).await?;
-        if opened.task == task && opened.attempt == attempt {
-            return Ok(opened);
+        if opened.task != task || opened.attempt != attempt {
+            return Err(Error::ignored("its task and attempt"));
         }
-        Err(Box::pin(self.close_without_attempt(opened)).await)
-    }
-
-    /// Closes a session that an older node has opened without its task and attempt, because that
-    /// node drops unknown fields. No later attempt could replace the session, so the caller must
-    /// not get it.
-    async fn close_without_attempt(&self, opened: v1::Session) -> Error {
-        let session_id = opened.session_id;
-        if let Err(error) = self.close(v1::CloseRequest { session_id }).await {
-            tracing::debug!(%error, "a session without its attempt was not closed; it expires");
-        }
-        let message = "the node is too old for tasks and attempts, and has ignored them";
-        Error::refused(Reason::Unimplemented, message)
-            .with_next_step("upgrade all nodes, and raise the cluster to format 4")
+        Ok(opened)
     }
 
     /// Sends one keepalive.
@@ -344,12 +330,12 @@ impl Client {
     }
 
     /// Writes a scope's record. If `intent_id` or `request_id` is missing, the client generates it.
-    /// With these ids, in a cluster at format 5 or later, a late or duplicate try never undoes a
-    /// later write. Concurrent calls take effect in any order.
+    /// With these ids, a late or duplicate try never undoes a later write. Concurrent calls take
+    /// effect in any order.
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` if the grant is no longer current, `REVISION_MISMATCH` if the record is
-    /// not at the expected revision. `UNIMPLEMENTED` if an older node wrote it without its `ttl`.
+    /// not at the expected revision.
     /// `REQUEST_ID_TOO_OLD` if the given `request_id` is too low, or if a try got no answer and so
     /// many writes have overtaken it that its outcome is unknown.
     pub async fn record_put(
@@ -369,12 +355,10 @@ impl Client {
         request.intent_id.get_or_insert_with(call_id);
         let has_ttl = request.ttl.is_some();
         let answer: v1::PutRecordResponse = write_record!(self, turn, request)?;
-        match has_ttl && answer.ttl.is_none() {
-            true => Err(ignored_option(
-                "wrote the record without its ttl, so it will not expire",
-            )),
-            false => Ok(answer),
+        if has_ttl && answer.ttl.is_none() {
+            return Err(Error::ignored("the record's ttl"));
         }
+        Ok(answer)
     }
 
     /// Deletes a scope's record. If `intent_id` or `request_id` is missing, the client generates
@@ -401,20 +385,14 @@ impl Client {
     }
 
     /// Replaces all limits of a principal.
-    ///
-    /// # Errors
-    /// `UNIMPLEMENTED` if an older node set them without `record_bytes` or `tasks`.
     pub async fn set_limits(
         &self,
         request: v1::SetLimitsRequest,
     ) -> Result<v1::SetLimitsResponse, Error> {
         let limits = request.limits.unwrap_or_default();
         let answer = self.send(Repeatable, &request).await?;
-        if answer.record_bytes != limits.record_bytes {
-            return Err(ignored_option("set the limits without the one on records"));
-        }
-        if answer.tasks != limits.tasks {
-            return Err(ignored_option("set the limits without the one on tasks"));
+        if answer.record_bytes != limits.record_bytes || answer.tasks != limits.tasks {
+            return Err(Error::ignored("its limits on records and tasks"));
         }
         Ok(answer)
     }
@@ -465,7 +443,7 @@ impl Client {
     /// Records new addresses for a member, which uses them from its next start.
     ///
     /// # Errors
-    /// `NOT_READY` if too few of the other nodes are reachable, or one runs an older version.
+    /// `NOT_READY` if too few of the other nodes are reachable.
     pub async fn update_member(
         &self,
         request: v1::UpdateMemberRequest,
@@ -559,11 +537,4 @@ pub(crate) fn keepalive_refusal(answer: &KeepAliveResponse) -> Option<Status> {
 /// Generates the intent id that all tries of one record write share.
 fn call_id() -> String {
     format!("{CALL_ID_PREFIX}{}", Uuid::new_v4())
-}
-
-/// The error for an option that an older node has ignored. Such nodes drop unknown fields, and
-/// carry out the rest of the call.
-fn ignored_option(effect: &str) -> Error {
-    Error::refused(Reason::Unimplemented, format!("an older node {effect}"))
-        .with_next_step("upgrade every node, run `epochctl version raise --to 4`, and repeat this")
 }

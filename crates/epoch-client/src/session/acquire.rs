@@ -29,11 +29,6 @@ impl Session {
         self.request(scope).send().await
     }
 
-    /// Like [`Session::acquire`], with a certificate only for the resources in `audience`.
-    pub async fn acquire_for(&self, scope: &Scope, audience: &[String]) -> Result<Grant, Error> {
-        self.request(scope).audience(audience).send().await
-    }
-
     /// Starts an acquire with options, such as how long to wait.
     pub fn request(&self, scope: &Scope) -> Acquire {
         Acquire::new(self.clone(), scope.clone())

@@ -46,7 +46,7 @@ pub struct PendingGrant {
 
 impl Client {
     /// Starts an acquire in a session of its own. If the scope is free, opening and acquiring take one
-    /// round trip. A cluster below format 4 takes two.
+    /// round trip.
     ///
     /// To give the scope back, close [`Grant::session`]. Dropping the grant does that in the background.
     pub fn hold(

@@ -104,8 +104,7 @@ impl Client {
     ///
     /// # Errors
     /// The same errors as [`Client::open_session`]. `ATTEMPT_REPLACED`, with
-    /// [`Error::replaced_by`], if a higher attempt has begun. `INVALID_ARGUMENT` or `UNIMPLEMENTED`
-    /// if the cluster is below format 4.
+    /// [`Error::replaced_by`], if a higher attempt has begun.
     pub async fn open_attempt(
         &self,
         holder: &Holder,

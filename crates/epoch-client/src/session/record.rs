@@ -71,8 +71,7 @@ pub struct RecordDeleted {
 impl Grant {
     /// Writes the scope's record, at most 4 KiB. The cluster checks the grant and writes in one
     /// step, so a handover blocks the old holder at once. Concurrent writes and deletes of one
-    /// grant take turns. In a cluster at format 5 or later, a delayed duplicate of a write never
-    /// undoes a later write.
+    /// grant take turns. A delayed duplicate of a write never undoes a later write.
     ///
     /// # Errors
     /// After `EPOCH_SUPERSEDED` the grant is lost. `REVISION_MISMATCH` if the record is not at the
@@ -89,8 +88,7 @@ impl Grant {
     /// time, the record stays until that grant ends. A later write replaces the lifetime too.
     ///
     /// # Errors
-    /// The same errors as [`Grant::put_record`]. `INVALID_ARGUMENT` if the cluster is not at format
-    /// 4 yet.
+    /// The same errors as [`Grant::put_record`].
     pub async fn put_record_with_ttl(
         &self,
         value: impl Into<Vec<u8>>,

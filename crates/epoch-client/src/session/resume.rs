@@ -112,17 +112,6 @@ impl Client {
         resumed.map_err(|error| explain_resume(handle, error))
     }
 
-    /// Always fails, with the upgrade step: a resume must name its step.
-    #[doc(hidden)]
-    #[deprecated(note = "call resume_step")]
-    pub async fn resume_grant(&self, _handle: &GrantHandle) -> Result<Grant, Error> {
-        Err(Error::usage(
-            "a resume must name its step, so that a stuck step is fenced: call resume_step, and \
-             build no intent from the epoch (upgrade step \"Number the steps of a run\" in the \
-             changelog of 0.3.0)",
-        ))
-    }
-
     async fn begin_step(&self, handle: &GrantHandle, step: &Step) -> Result<Grant, Error> {
         let id = handle.session_id();
         let clock = &self.transport().options.clock;
@@ -249,6 +238,7 @@ fn explain_resume(handle: &GrantHandle, error: Error) -> Error {
         ErrorKind::Refused(Reason::AttemptReplaced) => {
             error.with_next_step("stop, and leave the work to the later step or attempt")
         }
+        // During a rolling upgrade, a node of version 0.2.0 does not have the call.
         ErrorKind::Refused(Reason::Unimplemented | Reason::NotFound)
         | ErrorKind::Protocol(Code::Unimplemented) => {
             let message = format!("{grant} was not resumed: a node is older than version 0.3.0");

@@ -148,8 +148,8 @@ impl GrantRegistry {
                 return;
             }
             Some(live) => {
-                let older = live.grant.key();
-                self.end(&older, GrantLoss::Superseded);
+                let earlier = live.grant.key();
+                self.end(&earlier, GrantLoss::Superseded);
             }
             None => {}
         }

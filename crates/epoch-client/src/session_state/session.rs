@@ -194,7 +194,7 @@ impl SharedSession {
 
     /// Extends the lease from `sent_ms`. A lease that has lapsed is not extended, because the user
     /// may already have acted on that loss. This does not change `stalled`, because a late answer
-    /// may be older than the refusal that set the flag.
+    /// may be from before the refusal that set the flag.
     pub(crate) fn renew(&self, sent_ms: u64) {
         if self.current_loss().is_none() {
             self.keepalives.set_denied(false);

@@ -24,12 +24,11 @@ fn assert_replaced_by_third(error: &Error) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_whose_attempt_was_ignored_is_closed_and_never_renewed() {
+async fn a_session_whose_attempt_was_ignored_is_refused_and_never_renewed() {
     let node = FakeNode::start();
     node.script().ignores_attempts = true;
     let opened = open_second_attempt(&node).await;
     assert_eq!(kind(opened), ErrorKind::Refused(Reason::Unimplemented));
-    assert_eq!(node.count::<CloseRequest>(), 1);
     settle().await;
     assert_eq!(node.count::<KeepAliveRequest>(), 0);
 }

@@ -249,7 +249,8 @@ async fn single_keepalives_leave_no_stream_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_batches_gets_each_concurrent_call_once_and_without_a_pause() {
+async fn behind_a_proxy_that_refuses_batches_each_concurrent_call_is_sent_once_and_without_a_pause()
+{
     let [node] = nodes();
     let client = client(&[&node]);
     let begun = Instant::now();

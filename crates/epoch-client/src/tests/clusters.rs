@@ -1,10 +1,9 @@
 //! A client stays with the cluster that it first reached, and no call waits for a leader hint.
 
 use epoch_proto::{CLUSTER_HEADER, ClusterName};
+use tonic::Code;
 
-use super::trust::{first, serve};
 use super::*;
-use crate::v1::BundleRequest;
 
 const WRONG_CLUSTER: ErrorKind = ErrorKind::Refused(Reason::WrongCluster);
 
@@ -18,14 +17,6 @@ fn node_of(cluster: ClusterName) -> FakeNode {
     node
 }
 
-/// Starts a node of an older version, which names its cluster (number 10) only in its trust bundle.
-fn older_node(incarnation: u8) -> FakeNode {
-    let node = FakeNode::start();
-    node.script().cluster = None;
-    serve(&node, &[&first(incarnation)]);
-    node
-}
-
 async fn acquire(client: &Client) -> Result<v1::Grant, Error> {
     client.acquire(AcquireRequest::default()).await
 }
@@ -36,24 +27,21 @@ async fn a_hint_is_followed_only_to_the_same_incarnation_of_the_same_cluster() {
     nameless.script().cluster = None;
     for (case, (hinted, is_followed)) in [
         (node_of(cluster_name(10, 2)), true),
-        (older_node(2), true),
         (node_of(cluster_name(11, 2)), false),
         (node_of(cluster_name(10, 3)), false),
-        (older_node(1), false),
         (nameless, false),
     ]
     .into_iter()
     .enumerate()
     {
-        for tunnel in [node_of(cluster_name(10, 2)), older_node(2)] {
-            tunnel.script().leader = Some(hinted.endpoint.clone());
-            let client = client_among(&[&tunnel], &[&tunnel, &hinted], options());
-            let session = open(&client).await;
-            settle().await;
-            session.acquire(&scope("s")).await.unwrap().keep();
-            let at_tunnel = tunnel.count::<AcquireRequest>();
-            assert_eq!(at_tunnel, usize::from(!is_followed), "case {case}");
-        }
+        let tunnel = node_of(cluster_name(10, 2));
+        tunnel.script().leader = Some(hinted.endpoint.clone());
+        let client = client_among(&[&tunnel], &[&tunnel, &hinted], options());
+        let session = open(&client).await;
+        settle().await;
+        session.acquire(&scope("s")).await.unwrap().keep();
+        let at_tunnel = tunnel.count::<AcquireRequest>();
+        assert_eq!(at_tunnel, usize::from(!is_followed), "case {case}");
         let calls = hinted.count::<AcquireRequest>() + hinted.count::<KeepAliveRequest>();
         assert_eq!(calls > 0, is_followed, "case {case}");
     }
@@ -116,9 +104,7 @@ async fn a_new_cluster_at_the_same_address_gets_no_call_and_the_error_says_so() 
     let client = client(&[&node]);
     let session = open(&client).await;
     node.received::<KeepAliveRequest>(1).await;
-    // The node is replaced by an older one, which would ignore a call's cluster header.
-    node.script().cluster = None;
-    serve(&node, &[&first(1)]);
+    node.script().cluster = Some(cluster_name(10, 1));
     node.hang_up().await;
 
     let error = acquire(&client).await.unwrap_err();
@@ -166,15 +152,38 @@ async fn a_list_does_not_continue_in_a_restored_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_node_without_a_bundle_is_called_and_asked_again_for_its_cluster() {
-    let node = older_node(1);
+async fn a_node_that_never_names_its_cluster_gets_no_call_and_the_error_names_the_upgrade_step() {
+    let node = FakeNode::start();
+    node.script().cluster = None;
+    let error = acquire(&client(&[&node])).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Protocol(Code::Unimplemented));
+    assert!(!error.outcome_unknown());
+    let message = error.to_string();
+    assert!(message.starts_with(node.endpoint.authority()), "{message}");
+    assert!(message.ends_with("in the changelog of 0.3.0)"), "{message}");
+    assert_eq!(node.count::<AcquireRequest>(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proxy_that_wants_a_token_for_the_health_check_gets_the_calls() {
+    let node = FakeNode::start();
+    node.script().cluster = None;
+    node.script().health_code = Some(Code::Unauthenticated);
+    acquire(&client(&[&node])).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_cannot_name_its_cluster_yet_is_called_and_asked_again() {
+    let node = FakeNode::start();
+    node.script().cluster = None;
+    node.script().health_code = Some(Code::Unavailable);
     let other = node_of(cluster_name(11, 1));
-    node.reply::<BundleRequest>(&[Refuse(Reason::NoLeader), Serve]);
     let client = client(&[&node, &other]);
     client.status().await.unwrap();
+    node.script().cluster = Some(cluster_name(10, 1));
     node.reply::<AcquireRequest>(&[Refuse(Reason::NoLeader), Serve]);
     acquire(&client).await.unwrap();
     assert_eq!(other.count::<AcquireRequest>(), 0);
-    assert_eq!(node.count::<BundleRequest>(), 2);
+    assert_eq!(node.script().health_checks.len(), 2);
     assert_eq!(node.script().connects, 1);
 }

@@ -77,21 +77,21 @@ pub(super) struct NodeScript {
     pub(super) down: bool,
     /// Whether requests to connect get no answer.
     pub(super) drops_packets: bool,
-    /// If true, a stream of batched calls gets no answer. If false, the node refuses the stream, as
-    /// an older node would.
+    /// If true, a stream of batched calls gets no answer. If false, the stream is refused, as by
+    /// a proxy that does not route it.
     pub(super) swallows_batches: bool,
-    /// The cluster that the node's health check names. `None` for an older node.
+    /// The cluster that the node's health check names.
     pub(super) cluster: Option<ClusterName>,
+    /// The status of a health check's answer, if it is not `Unimplemented`.
+    pub(super) health_code: Option<Code>,
     /// The headers of each health check.
     pub(super) health_checks: Vec<HeaderMap>,
     /// Closes the open connections.
     hang_up: CancellationToken,
     pub(super) connects: usize,
-    /// Whether the answer to an Open call omits the task and attempt, as an older node's answer
-    /// does.
+    /// Whether the answer to an Open call omits the task and attempt.
     pub(super) ignores_attempts: bool,
-    /// Whether the node grants the acquire that an Open call includes. An older node ignores that
-    /// acquire.
+    /// Whether the node grants the acquire that an Open call includes.
     pub(super) grants_at_open: bool,
     /// The highest attempt of every task.
     pub(super) attempt: u64,
@@ -158,7 +158,8 @@ impl<B> tonic::codegen::Service<http::Request<B>> for FakeHealth {
             .script()
             .health_checks
             .push(request.headers().clone());
-        let mut answer = Status::unimplemented("");
+        let code = self.0.script().health_code.unwrap_or(Code::Unimplemented);
+        let mut answer = Status::new(code, "");
         if let Some(cluster) = self.0.script().cluster {
             let name = cluster.to_string().parse().unwrap();
             answer.metadata_mut().insert(CLUSTER_HEADER, name);

@@ -222,7 +222,7 @@ async fn a_transfer_loses_the_grant_unless_it_is_definitely_refused_and_may_be_r
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_ttl_that_an_older_node_ignores_is_an_error() {
+async fn a_record_ttl_that_the_node_ignores_is_an_error() {
     let (node, _session, grant) = node_and_grant().await;
     let ttl = Duration::from_secs(60);
     let written = grant

@@ -133,14 +133,6 @@ async fn a_step_has_the_options_the_handle_and_the_run_of_the_acquire_and_a_task
 }
 
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "a program for version 0.2.0 calls it")]
-async fn a_resume_without_a_step_names_its_upgrade_step() {
-    let (_node, client) = node_and_client();
-    let error = client.resume_grant(&handle_at(42)).await.unwrap_err();
-    assert!(error.to_string().contains("Number the steps"), "{error}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn resuming_a_lost_grant_fails_and_acquires_nothing() {
     for reason in [Reason::SessionExpired, Reason::EpochSuperseded] {
         let (node, client) = node_and_client();
@@ -201,13 +193,13 @@ async fn a_step_resumes_beside_one_whose_lease_has_lapsed() {
 #[tokio::test(start_paused = true)]
 async fn a_notice_reaches_every_step_of_its_epoch_at_once_and_no_step_of_the_next() {
     let (node, client) = node_and_client();
-    let older = [resume(&client).await, resume(&client).await];
+    let earlier = [resume(&client).await, resume(&client).await];
     node.script().epoch = 43;
     let newer = resume(&client).await;
     sleep(Duration::from_millis(1)).await;
     node.reply::<ResumeRequest>(&[Refuse(Reason::AttemptReplaced)]);
     node.notify_loss(SESSION_ID, "s", 42).await;
-    for step in older {
+    for step in earlier {
         timeout(SECOND, step.lost()).await.unwrap();
         assert_eq!(step.loss(), Some(GrantLoss::Superseded));
         let reason = step.check().unwrap_err().reason();

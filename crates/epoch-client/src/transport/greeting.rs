@@ -9,21 +9,21 @@ use std::fmt;
 use std::sync::Mutex;
 use std::task::{Context, Poll};
 
-use epoch_core::{Reason, SignedBundle};
-use epoch_proto::v1::trust_service_client::TrustServiceClient;
-use epoch_proto::{CLUSTER_HEADER, ClusterName, v1};
+use epoch_core::Reason;
+use epoch_proto::{CLUSTER_HEADER, ClusterName};
 use hyper::body::Incoming;
 use tonic::body::Body;
 use tonic::client::{Grpc, GrpcService};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 use super::dialer::{Connection, not_connected};
 use super::retry::{TryOutcome, classify};
 use super::status::describe;
+use crate::error::UPGRADE_THE_CLUSTER;
 use crate::sync::lock;
 
 /// The path of the health check. Every answer to it names the cluster and its leader. The call
@@ -44,10 +44,11 @@ pub(super) enum AddressSource {
 #[derive(Debug)]
 pub(super) enum Greeting {
     Named(ClusterName),
-    /// The node may name its cluster later: an older node has no trust bundle yet, or a proxy has
-    /// no node behind it.
+    /// The node may name its cluster later: it waits for enrolment, or a proxy has no node behind it.
     NotYet(Status),
-    /// The peer is not a node, or a gateway refuses calls without a token.
+    /// A proxy refuses calls without a token.
+    Withheld,
+    /// The peer is no client listener of a node of version 0.2.0 or later.
     Nameless,
 }
 
@@ -90,7 +91,8 @@ impl HomeCluster {
             _ if !is_configured => return Err(not_connected("its cluster is unknown")),
             (Greeting::Named(name), _) => *home = Some(*name),
             (Greeting::NotYet(why), Some(_)) => return Err(ungreeted(why.clone())),
-            (Greeting::NotYet(_) | Greeting::Nameless, _) => {}
+            (Greeting::NotYet(_) | Greeting::Withheld, _) => {}
+            (Greeting::Nameless, _) => return Err(nameless()),
         }
         Ok(*home)
     }
@@ -99,29 +101,23 @@ impl HomeCluster {
 /// Asks the node which cluster it belongs to, without sending a token. Fails if the connection
 /// fails.
 pub(super) async fn greet(connection: &Connection) -> Result<Greeting, Status> {
-    let answer = check_health(connection.clone()).await?;
-    let name = answer.get(CLUSTER_HEADER);
-    if let Some(name) = name.and_then(|name| name.to_str().ok()?.parse().ok()) {
+    let refusal = match call_health(connection.clone()).await {
+        Ok(answer) => return Ok(cluster_in(&answer).map_or(Greeting::Nameless, Greeting::Named)),
+        Err(status) if !is_answer(&status) => return Err(status),
+        Err(refusal) => refusal,
+    };
+    if let Some(name) = cluster_in(refusal.metadata()) {
         return Ok(Greeting::Named(name));
     }
-    // Older nodes name their cluster only in the trust bundles, which anyone may read.
-    let mut trust = TrustServiceClient::new(connection.clone());
-    match trust.bundle(v1::BundleRequest { after: 0 }).await {
-        Ok(page) => {
-            let last = page.into_inner().bundles.pop();
-            let last = last.and_then(|text| SignedBundle::parse(&text).ok());
-            Ok(last.map_or(Greeting::Nameless, |signed| {
-                let terms = signed.bundle().terms();
-                Greeting::Named(ClusterName {
-                    cluster: terms.cluster,
-                    incarnation: terms.incarnation,
-                })
-            }))
-        }
-        Err(status) if status.source().is_some() => Err(status),
-        Err(status) if classify(&status) == TryOutcome::Refused => Ok(Greeting::Nameless),
-        Err(status) => Ok(Greeting::NotYet(status)),
-    }
+    Ok(match (classify(&refusal), refusal.code()) {
+        (TryOutcome::Refused, Code::Unauthenticated | Code::PermissionDenied) => Greeting::Withheld,
+        (TryOutcome::Refused, _) => Greeting::Nameless,
+        _ => Greeting::NotYet(refusal),
+    })
+}
+
+fn cluster_in(metadata: &MetadataMap) -> Option<ClusterName> {
+    metadata.get(CLUSTER_HEADER)?.to_str().ok()?.parse().ok()
 }
 
 /// Sends a health check, and returns the metadata of its answer. A refusal is an answer too.
@@ -129,15 +125,35 @@ pub(super) async fn check_health<T>(to: T) -> Result<MetadataMap, Status>
 where
     T: GrpcService<Body, ResponseBody = Incoming, Error = Status>,
 {
+    match call_health(to).await {
+        Err(refusal) if is_answer(&refusal) => Ok(refusal.metadata().clone()),
+        result => result,
+    }
+}
+
+async fn call_health<T>(to: T) -> Result<MetadataMap, Status>
+where
+    T: GrpcService<Body, ResponseBody = Incoming, Error = Status>,
+{
     let mut client = Grpc::new(to);
     client.ready().await?;
     let path = PathAndQuery::from_static(HEALTH_CHECK);
     let codec = ProstCodec::<(), ()>::default();
-    match client.unary(Request::new(()), path, codec).await {
-        Ok(answer) => Ok(answer.into_parts().0),
-        Err(status) if status.source().is_some() || is_wrong_cluster(&status) => Err(status),
-        Err(refusal) => Ok(refusal.metadata().clone()),
-    }
+    let answer = client.unary(Request::new(()), path, codec).await?;
+    Ok(answer.into_parts().0)
+}
+
+/// Whether a failed health check was answered, and not by another cluster.
+fn is_answer(status: &Status) -> bool {
+    status.source().is_none() && !is_wrong_cluster(status)
+}
+
+/// Builds the final refusal of a call to a peer whose cluster cannot be checked.
+fn nameless() -> Status {
+    Status::unimplemented(format!(
+        "it does not name its cluster in {HEALTH_CHECK}. A proxy must pass that call on, and \
+         {UPGRADE_THE_CLUSTER}"
+    ))
 }
 
 pub(super) fn is_wrong_cluster(status: &Status) -> bool {

@@ -27,8 +27,7 @@ use super::tls::Tls;
 use crate::error::Error;
 use crate::sync::lock;
 
-/// The most long calls on one connection. Load balancers commonly allow 100 to 128 streams, and
-/// nodes of the first release allow 1,024.
+/// The most long calls on one connection. Load balancers commonly allow 100 to 128 streams.
 const LONG_CALLS_PER_CONNECTION_MAX: usize = 100;
 
 /// One node and the connections to it.

@@ -26,7 +26,7 @@ impl Rivals {
         }
     }
 
-    /// Records a rival, and returns whether it casts doubt on `trust`. One that is older than the
+    /// Records a rival, and returns whether it casts doubt on `trust`. One that ranks below the
     /// trusted bundle does not: it has a root key that the cluster has replaced.
     pub(super) fn record(&mut self, rank: BundleRank, trust: &Trust, now_s: u64) -> bool {
         let is_doubt = Some(rank) >= trust.bundle().map(Bundle::rank);

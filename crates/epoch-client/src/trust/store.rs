@@ -1,4 +1,4 @@
-//! The trust file, which keeps a restart from rolling back to an older bundle.
+//! The trust file, which keeps a restart from rolling back to an earlier bundle.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

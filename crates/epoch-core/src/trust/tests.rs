@@ -34,14 +34,14 @@ fn newer_bundles_are_adopted_and_a_rollback_is_refused() {
     assert_eq!(trust.adopt(&chain[..3]), Ok(false));
     assert_eq!(trust.adopt(&chain[2..3]), Ok(false));
     assert_eq!(trust.adopt(&chain), Ok(true));
-    for older in [&chain[..1], &chain[..4], &chain[2..4]] {
-        assert_err!(trust.adopt(older), TrustError::Rollback { .. });
+    for earlier in [&chain[..1], &chain[..4], &chain[2..4]] {
+        assert_err!(trust.adopt(earlier), TrustError::Rollback { .. });
     }
     assert_eq!(trust.bundle(), Some(chain[4].bundle()));
     assert_eq!(trust.adopt(&[restored()]), Ok(true));
-    // An earlier incarnation is older whatever its sequence number, even if the root signed it.
-    for older in [&chain[..], &[signed_bundle(&[ROOT], &bundle(99))]] {
-        assert_err!(trust.adopt(older), TrustError::Rollback { .. });
+    // An earlier incarnation ranks lower whatever its sequence number, even if the root signed it.
+    for earlier in [&chain[..], &[signed_bundle(&[ROOT], &bundle(99))]] {
+        assert_err!(trust.adopt(earlier), TrustError::Rollback { .. });
     }
     assert_eq!(trust.bundle(), Some(restored().bundle()));
 }

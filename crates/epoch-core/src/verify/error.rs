@@ -182,13 +182,6 @@ impl VerifyError {
         )
     }
 
-    /// The former name of [`needs_newer_keys`](Self::needs_newer_keys).
-    #[deprecated = "renamed to `needs_newer_keys`"]
-    #[must_use]
-    pub fn is_for_want_of_keys(&self) -> bool {
-        self.needs_newer_keys()
-    }
-
     /// The stable reason that the API reports for this error.
     #[must_use]
     pub fn reason(&self) -> Reason {

@@ -92,7 +92,7 @@ fn a_lower_epoch_after_a_higher_one_is_found() {
         // This epoch is too low, even though an acquire with a still lower epoch returned in the
         // meantime.
         answer("a", 7, 6, 45..50),
-        // A higher epoch, but of the older incarnation.
+        // A higher epoch, but of the earlier incarnation.
         answer("a", 99, 6, 96..97),
     ];
     assert_finds(granted, unique_and_rising, &good, "P1 rising", &planted);

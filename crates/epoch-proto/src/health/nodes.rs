@@ -3,15 +3,10 @@
 use super::finding::finding;
 use crate::v1::{Finding, Node, StatusResponse};
 
-/// Returns a node's state. A node of the first release does not report states in its status. But it
-/// does report the formats of each peer that it reaches, so a peer with formats counts as up.
+/// Returns a node's state, such as `up` or `unheard`.
 #[must_use]
 pub fn state(node: &Node) -> &str {
-    match node.state.as_str() {
-        "" if node.formats.is_some() => "up",
-        "" => "unheard",
-        state => state,
-    }
+    &node.state
 }
 
 /// How many voters the responding node reaches, itself included.

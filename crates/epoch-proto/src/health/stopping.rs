@@ -57,10 +57,8 @@ fn check_others(status: &StatusResponse, node: u64) -> Result<(), String> {
     if others.len() * 2 <= all {
         return Err("a cluster with fewer than three voters needs all of them".to_owned());
     }
-    // A node that reports no states does not know which peers lag.
-    let is_known = |other: &&Node| !other.state.is_empty();
     let working = usable(status).filter(|other| other.id != node);
-    let working = linked(working.filter(is_known).collect());
+    let working = linked(working.collect());
     if working.len() * 2 <= all {
         let unfit = others.iter().filter(|other| !working.contains(other));
         let reasons: Vec<_> = unfit.map(|other| why_unfit(status, other)).collect();
@@ -80,9 +78,6 @@ fn check_others(status: &StatusResponse, node: u64) -> Result<(), String> {
 
 fn why_unfit(status: &StatusResponse, node: &Node) -> String {
     let id = node.id;
-    if node.state.is_empty() {
-        return format!("the version that answered does not report the state of node {id}");
-    }
     let apart = || format!("node {id} and another voter do not reach each other");
     flaw(status, node).unwrap_or_else(apart)
 }

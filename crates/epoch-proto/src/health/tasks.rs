@@ -3,8 +3,6 @@
 use super::finding::finding;
 use crate::v1::{Finding, StatusResponse, TaskUsage};
 
-/// From this format on, each principal has a limit, and no task is forgotten early.
-const FORMAT_WITH_LIMITS: u32 = 5;
 const SHORTEN: &str =
     "find out why so many jobs are retried, or lower `--task-retention` on every node";
 
@@ -15,13 +13,12 @@ pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding>
 
 fn of_cluster(status: &StatusResponse) -> Option<Finding> {
     let percent = status.tasks_percent.filter(|percent| *percent >= 90)?;
-    let effect = match status.format >= FORMAT_WITH_LIMITS {
-        true => "the first retry of a further task is refused",
-        false => "the oldest are forgotten early, and their lower attempts are no longer refused",
-    };
     Some(finding(
         "tasks_near_limit",
-        format!("retried tasks take {percent} % of their limit; at the limit {effect}"),
+        format!(
+            "retried tasks take {percent} % of their limit; at the limit the first retry of a \
+             further task is refused"
+        ),
         SHORTEN,
     ))
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::v1::{BundleStatus, Clock, DiskSpace, FormatRange, Node, TlsCertificate};
+use crate::v1::{BundleStatus, Clock, DiskSpace, Node, TlsCertificate};
 
 /// Returns node 1's status in a cluster of three nodes that are all up. Node 2 is the leader.
 fn healthy() -> StatusResponse {
@@ -173,15 +173,7 @@ fn a_tls_certificate_is_due_in_the_last_fifth_of_its_life_and_its_last_30_days()
 }
 
 #[test]
-fn a_status_of_the_first_release_is_judged_without_the_newer_fields() {
-    let found = judged(|status| {
-        status.bundle = None;
-        for node in &mut status.nodes {
-            node.state.clear();
-            node.formats = (node.id != 3).then(FormatRange::default);
-        }
-    });
-    assert_eq!(found, "degraded node_unheard");
+fn a_poisoned_clock_stops_grants_whatever_the_readiness_says() {
     let found = judged(|status| clock(status).poisoned = true);
     assert_eq!(found, "unavailable time_poisoned");
 }
@@ -296,11 +288,10 @@ fn grants_may_time_out_if_the_only_signer_has_a_very_slow_disk() {
 }
 
 #[test]
-fn deleted_records_are_their_own_finding_only_where_they_make_room() {
-    for (format, deleted_bytes, kind) in [
-        (4, 0, "records_near_limit"),
-        (4, 900, "record_intents_near_limit"),
-        (3, 900, "records_near_limit"),
+fn deleted_records_are_a_finding_of_their_own() {
+    for (deleted_bytes, kind) in [
+        (0, "records_near_limit"),
+        (900, "record_intents_near_limit"),
     ] {
         let usage = crate::v1::RecordUsage {
             bytes: 1_000,
@@ -309,7 +300,6 @@ fn deleted_records_are_their_own_finding_only_where_they_make_room() {
             ..Default::default()
         };
         let health = assess(&StatusResponse {
-            format,
             records_near_limit: vec![usage],
             ..healthy()
         });
@@ -353,10 +343,6 @@ fn cluster(states: &str) -> StatusResponse {
             }
             "new-key" => node.key_too_new = Some(true),
             "signs-not" => node.cannot_sign = true,
-            "no-state" => {
-                node.state.clear();
-                node.formats = Some(FormatRange::default());
-            }
             _ => node.state = state.to_owned(),
         }
         node
@@ -412,7 +398,6 @@ fn a_node_may_stop_if_the_others_can_store_and_sign_a_grant() {
         ("up up up unheard unheard", &[4, 5]),
         ("up unheard unheard", &[]),
         ("hung up up up up", &[]),
-        ("no-state no-state no-state", &[]),
     ] {
         assert_eq!(stoppable(&cluster(states)), nodes, "{states}");
     }

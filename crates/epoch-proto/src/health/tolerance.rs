@@ -88,7 +88,7 @@ fn two_voters(status: &StatusResponse) -> Finding {
 }
 
 /// Describes in words how many node failures the cluster tolerates. Returns `None` if the cluster
-/// is unavailable, or if `health` comes from an older node that does not report this number.
+/// is unavailable.
 #[must_use]
 pub fn describe_tolerance(health: &Health) -> Option<String> {
     let failures = match health.tolerated_failures? {

@@ -1,4 +1,4 @@
-//! The keepalive streams: one in use, and a few older ones that may still deliver answers.
+//! The keepalive streams: one in use, and a few earlier ones that may still deliver answers.
 //!
 //! Invariant: each stream remembers when its unanswered keepalives were sent, and is still read
 //! after it was replaced. So a late answer renews the lease from the right time. Without that, a

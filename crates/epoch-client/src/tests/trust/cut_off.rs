@@ -56,7 +56,7 @@ async fn after_a_trial_restore_only_a_fresh_proof_by_a_node_ends_the_cut_off() {
     assert!(refuses_soon(&follower).await);
     come_back(&node, &[&old]).await;
     node.script().prover = Some(key(1));
-    // These are a node that a restore left behind, and a node of an older version.
+    // These are a node that a restore left behind, and a node of version 0.2.0.
     for reply in [Refuse(Reason::NoLeader), Proxy(tonic::Code::Unimplemented)] {
         node.reply::<ProveQuorumRequest>(&[reply]);
         assert!(refuses_soon(&follower).await);

@@ -127,7 +127,7 @@ async fn receive(
     let status = end.err().unwrap_or_else(ended);
     let status = match classify(&status) {
         TryOutcome::NotDone | TryOutcome::Unknown => status,
-        // The refusal comes from an older node, or from a proxy that does not route this service.
+        // The refusal comes from a proxy that does not route this service.
         TryOutcome::Refused if !has_answered => Status::unimplemented(status.message()),
         // The stream's status is not the answer to any call, so make it retryable.
         TryOutcome::Refused | TryOutcome::Failed => Status::unavailable(describe(&status)),
