@@ -26,7 +26,7 @@
 //! | Its judgement | `judge.rs`, `judge/` | From a recording to each promise's records. `judge/listings.rs` compares it with the nodes' history. |
 //! | | `verdict.rs`, `verdict/coverage.rs` | Passed or failed, with the evidence; whether enough happened to pass. |
 //! | | `figures.rs`, `compared.rs` | What the run measured; how much of the nodes' history it compared. |
-//! | A user's resource | `question.rs`, `mistake.rs` | What the drill `resource` asks and finds; the mistakes that it can name. |
+//! | A user's resource | `question.rs`, `mistake.rs`, `verdict/questions.rs` | What the drill `resource` asks and finds; the mistakes that it can name; its answers. |
 //! | Other tools | `planted.rs` | The list of bugs that a test build can switch on. |
 //! | | `sample_grant.rs` | The claims of a certificate, for tests that have no cluster. |
 //! | | `seeds.rs` | The seeds of randomized tests. |
@@ -59,7 +59,7 @@ pub use promise::{
     Suspect, Violation, committed_before_seen, exactly_one, no_early_loss, no_late_write,
     provenance, unique_and_rising,
 };
-pub use question::{Finding, Outcome, Question, QuestionVerdict, RESOURCE_DRILL};
+pub use question::{Finding, Outcome, Question, RESOURCE_DRILL};
 pub use record::{
     AdmissionKind, AdmittedWrite, AnsweredGrant, AppliedEntry, AttemptGain, AttemptSuccess,
     CommittedGrant, KeepaliveAck, LoggedGrant, ObservedExpiry,
@@ -68,4 +68,4 @@ pub use recording::{CallSpan, Recording};
 pub use recording_file::{LineError, RecordingError};
 pub use sample_grant::SampleGrant;
 pub use seeds::seeds;
-pub use verdict::{Check, Verdict};
+pub use verdict::{Check, QuestionVerdict, Verdict};

@@ -1,17 +1,19 @@
 //! Whether a run passed, and the evidence if it did not.
 
 mod coverage;
+mod questions;
 
 use epoch_core::Reason;
 use serde::Serialize;
 
+pub use self::questions::QuestionVerdict;
 use crate::figures::Figures;
 use crate::judge;
 use crate::observation::{
     Answer, Event, LoggedKind, NodeState, Observation, Request, Start, seconds,
 };
 use crate::promise::{Suspect, Violation};
-use crate::question::{Outcome, QuestionVerdict, RESOURCE_DRILL};
+use crate::question::{Outcome, RESOURCE_DRILL};
 use crate::recording::Recording;
 
 /// At most one call in this many may fail: 0.05 %.
