@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::encoding::{decode32, digest, encode, sha256};
 use crate::json::{self, JsonObject};
-use crate::text::without_bom;
+use crate::text::decode_text;
 
 /// Longest JWKS document, in bytes; a longer one is refused before it is parsed.
 pub const JWKS_BYTES_MAX: usize = 64 * 1024;
@@ -186,9 +186,9 @@ impl KeySet {
                 len: document.len(),
             });
         }
-        let map = json::object(without_bom(document)).map_err(|error| KeySetError::Malformed {
-            detail: error.to_string(),
-        })?;
+        let malformed = |detail| KeySetError::Malformed { detail };
+        let text = decode_text(document).map_err(|error| malformed(error.to_string()))?;
+        let map = json::object(text.as_bytes()).map_err(|error| malformed(error.to_string()))?;
         let list = map
             .get("keys")
             .and_then(Value::as_array)

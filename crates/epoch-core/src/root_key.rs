@@ -14,7 +14,7 @@ use crate::pin::Pin;
 use crate::sign::{SigningKey, SigningKeyError};
 use crate::signed_bundle::SignedBundle;
 use crate::statement::{Statement, StatementError, StatementKind};
-use crate::text::to_utf8;
+use crate::text::decode_text;
 use crate::validity::Validity;
 
 /// Longest root key file, in bytes. A longer one is refused before it is parsed.
@@ -142,8 +142,9 @@ impl RootKey {
             let len = content.len();
             return Err(RootKeyFileError::TooLarge { len });
         }
-        let content = to_utf8(content).map_err(|_damaged| RootKeyFileError::Malformed)?;
-        let map = json::object(&content).map_err(|_may_be_secret| RootKeyFileError::Malformed)?;
+        let content = decode_text(content).map_err(|_damaged| RootKeyFileError::Malformed)?;
+        let map = json::object(content.as_bytes())
+            .map_err(|_may_be_secret| RootKeyFileError::Malformed)?;
         match number(&map, "format")? {
             FORMAT => {}
             found => return Err(RootKeyFileError::Format { found }),

@@ -149,28 +149,32 @@ mod tests {
     struct Outer(#[source] std::io::Error);
 
     #[test]
-    fn utf16_of_either_byte_order_is_read_like_utf8_with_or_without_a_mark() {
+    fn a_file_with_any_byte_order_mark_reads_like_a_clean_one() {
         let text = "to\u{e9}k\u{1f511}en\r\n";
-        for marked in [text.to_owned(), format!("\u{feff}{text}")] {
-            let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
-            let utf8 = marked.clone().into_bytes();
-            for file in [utf8, utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-                assert_eq!(to_utf8(&file).unwrap(), text.as_bytes(), "{file:?}");
-            }
+        let marked = format!("\u{feff}{text}");
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+        let files: [Vec<u8>; 4] = [
+            text.into(),
+            marked.as_str().into(),
+            utf16(u16::to_le_bytes),
+            utf16(u16::to_be_bytes),
+        ];
+        for file in files {
+            assert_eq!(decode_text(&file).unwrap(), text, "{file:?}");
+            assert_eq!(decode_text_lossy(&file), text, "{file:?}");
         }
-        for other in [&b""[..], b"a", b"\0\0\0\0", b"caf\xe9"] {
-            assert_eq!(to_utf8(other).unwrap(), other);
-        }
+        assert_eq!(decode_text(b"").unwrap(), "");
     }
 
     #[test]
-    fn an_encoding_that_cannot_be_read_is_named() {
-        for (file, name) in [
-            (&b"\xff\xfea\0\n"[..], "UTF-16"),
-            (b"\xff\xfe\0\xd8", "UTF-16"),
-            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
+    fn invalid_bytes_are_refused_with_their_encoding_or_else_replaced() {
+        for (file, encoding, lossy) in [
+            (&b"caf\xe9"[..], "UTF-8", "caf\u{fffd}"),
+            (b"\xff\xfea\0\n", "UTF-16LE", "a\u{fffd}"),
+            (b"\xfe\xff\0a\xd8\0", "UTF-16BE", "a\u{fffd}"),
         ] {
-            assert!(to_utf8(file).unwrap_err().to_string().contains(name));
+            assert_eq!(decode_text(file), Err(NotText(encoding)));
+            assert_eq!(decode_text_lossy(file), lossy);
         }
     }
 

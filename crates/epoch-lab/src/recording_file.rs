@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Read as _, Write};
 
-use epoch_core::without_bom;
+use epoch_core::decode_text;
 
 use crate::observation::{Answer, Call, Event, Observation, Request, Start};
 use crate::recording::Recording;
@@ -86,7 +86,12 @@ impl Recording {
                 let why = LineError::TooLong;
                 return Err(RecordingError::Line { line, why });
             }
-            let text = without_bom(&bytes).trim_ascii();
+            // Leave invalid bytes to the parser, which knows whether a cut has split a character.
+            let decoded = decode_text(&bytes);
+            let text = decoded
+                .as_deref()
+                .map_or(&bytes[..], str::as_bytes)
+                .trim_ascii();
             if text.is_empty() {
                 continue;
             }

@@ -2,11 +2,11 @@
 
 mod files;
 
-use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::{fmt, io};
 
+use epoch_core::decode_text_lossy;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -132,8 +132,8 @@ fn config(texts: &PemSet<Vec<u8>>) -> Result<ClientConfig, Error> {
         return Ok(config.with_no_client_auth());
     };
     let chain = certificates(chain, "the client's certificate")?;
-    let key = utf8(key, "the client's key")?;
-    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_not_a_key| {
+    let key = decode_text_lossy(key);
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_not_a_key| {
         Error::usage(
             "the client's key is not an unencrypted private key in PEM (BEGIN PRIVATE KEY)",
         )
@@ -145,13 +145,9 @@ fn config(texts: &PemSet<Vec<u8>>) -> Result<ClientConfig, Error> {
     })
 }
 
-fn utf8<'a>(pem: &'a [u8], whose: &str) -> Result<Cow<'a, [u8]>, Error> {
-    let text = epoch_core::to_utf8(pem);
-    text.map_err(|error| Error::usage(format!("{whose} cannot be read: {error}")))
-}
-
 fn certificates(pem: &[u8], whose: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    match CertificateDer::pem_slice_iter(&utf8(pem, whose)?).collect::<Result<Vec<_>, _>>() {
+    let pem = decode_text_lossy(pem);
+    match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Ok(_) | Err(_) => Err(Error::usage(format!(
             "{whose} has no certificate in PEM (BEGIN CERTIFICATE), or a damaged one"

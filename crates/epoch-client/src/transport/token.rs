@@ -84,11 +84,9 @@ fn read(path: &Path) -> Result<HeaderValue, TokenFileError> {
     let mut bytes = Vec::new();
     let file = fs::File::open(path)?;
     io::Read::read_to_end(&mut io::Read::take(file, FILE_BYTES_MAX), &mut bytes)?;
-    let text = epoch_core::to_utf8(&bytes);
+    let text = epoch_core::decode_text(&bytes);
     let text = text.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-    Ok(header(epoch_core::trimmed(&String::from_utf8_lossy(
-        &text,
-    )))?)
+    Ok(header(text.trim())?)
 }
 
 fn header(text: &str) -> Result<HeaderValue, TokenError> {
@@ -155,7 +153,7 @@ mod tests {
         fs::write(file.path(), b"\xff\xfea\0b").unwrap();
         let refused = epoch_core::error_chain(&Token::from_file(file.path()).unwrap_err());
         assert!(
-            refused.contains("UTF-16 text; save it as UTF-8"),
+            refused.contains("UTF-16LE text; save it as UTF-8"),
             "{refused}"
         );
     }
