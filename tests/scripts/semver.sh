@@ -7,8 +7,6 @@ source "$(dirname "$0")/../../scripts/lib/common.sh"
 PUBLIC_CRATES=(epoch-core epoch-proto epoch-client epoch-guard)
 
 export_commit "$LAST_RELEASE_COMMIT"
-# The messages between nodes are internal. Hiding them in the baseline makes the check skip them.
-sed -i 's/^pub mod raft {/#[doc(hidden)] &/' "$target/$LAST_RELEASE_COMMIT/crates/epoch-proto/src/lib.rs"
 # A new error reason is no break. A new variant of any other exhaustive enum is one.
 sed -i 's/^ *pub enum Reason {/#[cfg_attr(doc, non_exhaustive)] &/' "$target/$LAST_RELEASE_COMMIT/crates/epoch-core/src/reason.rs"
 cd "$checkout"

@@ -430,8 +430,6 @@ mod watch;
 mod wire;
 
 pub use client::{Backup, Client, Paged, Pages, TrustChain};
-#[doc(hidden)]
-pub use clock::Clock;
 pub use error::{Error, ErrorKind};
 pub use event::{Ending, Event, EventKind};
 pub use gateway::{GatewayLayer, GatewayService};
@@ -441,8 +439,6 @@ pub use session::{
     RecordWritten, Session, Step,
 };
 pub use session_state::holding::{Holding, Waiting};
-#[doc(hidden)]
-pub use transport::connector::Connector;
 pub use transport::endpoint::{Endpoint, EndpointError};
 pub use transport::options::{ATTEMPT_TIMEOUT_DEFAULT, DEADLINE_DEFAULT, Options};
 pub use transport::tls::Tls;
@@ -456,3 +452,7 @@ pub use epoch_core::{
     SessionId, StepNumber, Task, TaskAttempt, Thumbprint, VerifyError,
 };
 pub use epoch_proto::v1;
+
+// Only epochd's own tests use these. They can change in any release.
+#[doc(hidden)]
+pub use self::{clock::Clock, transport::connector::Connector};

@@ -19,10 +19,10 @@ use crate::trust_error::TrustError;
 use crate::verify::{Verifier, VerifyError};
 
 /// The maximum number of certificates in the cache.
-pub const CACHED_CERTIFICATES_MAX: usize = 16_384;
+const CACHED_CERTIFICATES_MAX: usize = 16_384;
 /// The most bytes of tokens that the cache holds. Their parsed claims take about twice that much
 /// memory in addition.
-pub const CACHED_BYTES_MAX: usize = 16 * 1024 * 1024;
+const CACHED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A thread-safe [`Verifier`] that caches verified certificates. A lookup uses a keyed hash, and
 /// then compares the whole token.

@@ -27,7 +27,7 @@ impl HolderKey {
         SigningKey::from_seed(secret).map(Self::new)
     }
 
-    /// Reads a PKCS#8 document: see [`SigningKey::from_pkcs8`].
+    /// Reads a PKCS#8 document of version 1 or 2, such as one that OpenSSL writes.
     ///
     /// # Errors
     /// The document is not PKCS#8, or does not contain an Ed25519 key.

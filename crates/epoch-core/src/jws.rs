@@ -182,6 +182,7 @@ pub(crate) fn check(
 impl VerifyingKey {
     /// Whether `signature` is this key's signature of `payload` under the canonical header of
     /// `kind`.
+    #[doc(hidden)]
     #[must_use]
     pub fn has_signed(&self, kind: TextKind, payload: &str, signature: &Signature) -> bool {
         let signed = kind.signing_input(self.id(), payload);

@@ -14,7 +14,7 @@ use crate::text::decode_text;
 /// Longest JWKS document, in bytes; a longer one is refused before it is parsed.
 pub const JWKS_BYTES_MAX: usize = 64 * 1024;
 /// The most keys that a JWKS document may have, including keys that are not Ed25519 signing keys.
-pub const JWKS_KEYS_MAX: usize = 128;
+const JWKS_KEYS_MAX: usize = 128;
 
 digest!(
     /// A key id (`kid`): the SHA-256 thumbprint of a public key (RFC 7638), shown as base64url.

@@ -116,7 +116,6 @@ mod certificate;
 mod claims;
 mod decide;
 mod encoding;
-pub mod epoch_time;
 mod fence;
 mod fence_text;
 mod fields;
@@ -167,56 +166,71 @@ mod testing;
 
 pub use barrier::{Barrier, BarrierError, Receipt};
 pub use bundle::{
-    BUNDLE_AGE_S, BUNDLE_BYTES_MAX, BUNDLE_KEYS_MAX, BUNDLE_LIFETIME_S, BUNDLE_NODES_MAX, Bundle,
-    BundleError, BundleKey, BundleRank, BundleTerms,
+    BUNDLE_AGE_S, BUNDLE_BYTES_MAX, BUNDLE_LIFETIME_S, Bundle, BundleError, BundleKey, BundleRank,
+    BundleTerms,
 };
-pub use cached_verifier::{CACHED_BYTES_MAX, CACHED_CERTIFICATES_MAX, CachedVerifier};
+pub use cached_verifier::CachedVerifier;
 pub use certificate::Certificate;
-pub use claims::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, Claims, ClaimsError, TOKEN_BYTES_MAX, issuer};
+pub use claims::{Claims, ClaimsError};
 pub use decide::{Advance, Decision, ProposedWrite, Verdict, decide, decide_advance};
 pub use fence::{Fence, Grant};
 pub use fence_text::{FENCE_TEXT_BYTES, FenceText, FenceTextError, admit, admit_barrier};
 pub use fields::FieldError;
 pub use grant_handle::{GRANT_HANDLE_BYTES_MAX, GrantHandle, GrantHandleError};
-pub use grants_digest::GrantsDigest;
 #[cfg(any(test, feature = "sign"))]
 pub use holder_key::HolderKey;
 pub use id::{
-    AttemptNumber, ClusterId, Cursor, EPOCH_EXCLUSIVE_MAX, Epoch, IdError, Incarnation, NodeId,
-    OpenId, Position, RequestId, StepNumber, is_placeholder,
+    AttemptNumber, ClusterId, Cursor, Epoch, IdError, Incarnation, NodeId, OpenId, Position,
+    RequestId, StepNumber,
 };
 pub use intent::{Intent, IntentRecord, PayloadDigest};
-pub use jws::{JwsError, PARTS_MAX, Signature, TextKind, compose};
-pub use key_offer::{KeyOffer, OfferError};
-pub use keys::{
-    JWKS_BYTES_MAX, JWKS_KEYS_MAX, KeyId, KeySet, KeySetError, VerifyingKey, VerifyingKeyError,
-};
-pub use name::{
-    HOLDER_BYTES_MAX, Holder, INTENT_ID_BYTES_MAX, IntentId, NameError, PRINCIPAL_BYTES_MAX,
-    Principal, SCOPE_BYTES_MAX, Scope, TASK_BYTES_MAX, Task,
-};
+pub use jws::{JwsError, PARTS_MAX};
+pub use keys::{KeyId, KeySet, KeySetError, VerifyingKey, VerifyingKeyError};
+pub use name::{Holder, IntentId, NameError, Scope, Task};
 pub use pin::{Pin, PinError};
 pub use pins::{PINS_MAX, Pins, PinsError};
 pub use proof::{
-    PROOF_BYTES_MAX, PROOF_JTI_BYTES_MAX, PROOF_TYPE, PROOF_WINDOW_MS_DEFAULT,
-    PROOFS_REMEMBERED_DEFAULT, Presented, ProofError, ProofVerifier, UsedProof,
+    PROOF_BYTES_MAX, PROOF_WINDOW_MS_DEFAULT, PROOFS_REMEMBERED_DEFAULT, Presented, ProofError,
+    ProofVerifier, UsedProof,
 };
 pub use reason::Reason;
 pub use refusal::Refusal;
-#[cfg(any(test, feature = "sign"))]
-pub use root_key::{FirstTerms, ROOT_KEY_BYTES_MAX, RootKey, RootKeyError, RootKeyFileError};
 pub use session_id::{GrantHash, SessionHash, SessionId};
 #[cfg(any(test, feature = "sign"))]
-pub use sign::{SigningKey, SigningKeyError};
+pub use sign::SigningKeyError;
 pub use signed_bundle::SignedBundle;
-pub use statement::{MAX_FUTURE_S_MAX, Statement, StatementError, StatementKind};
+pub use statement::StatementError;
 pub use task::TaskAttempt;
-pub use text::{
-    EncodingError, NotText, decode_text, decode_text_lossy, error_chain, looks_secret,
-    path_unless_secret, to_utf8, trimmed, without_bom,
-};
-pub use thumbprint::{HOLDER_JWK_BYTES_MAX, HolderJwkError, Thumbprint};
-pub use trust::{StoredTrustError, TRUST_BYTES_MAX, Trust};
+pub use thumbprint::{HolderJwkError, Thumbprint};
+pub use trust::{StoredTrustError, Trust};
 pub use trust_error::TrustError;
 pub use validity::{JTI_BYTES_MAX, Validity};
 pub use verify::{MAX_FUTURE_MS_DEFAULT, SKEW_MS_DEFAULT, Verifier, VerifyError};
+
+// Only epochd's own crates use the rest: to sign, to share a limit, and to read text. It can change
+// in any release.
+#[doc(hidden)]
+pub mod epoch_time;
+#[doc(hidden)]
+pub use self::{
+    bundle::{BUNDLE_KEYS_MAX, BUNDLE_NODES_MAX},
+    claims::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, TOKEN_BYTES_MAX, issuer},
+    grants_digest::GrantsDigest,
+    id::{EPOCH_EXCLUSIVE_MAX, is_placeholder},
+    jws::{Signature, TextKind, compose},
+    key_offer::{KeyOffer, OfferError},
+    keys::JWKS_BYTES_MAX,
+    name::{HOLDER_BYTES_MAX, Principal, SCOPE_BYTES_MAX},
+    statement::{MAX_FUTURE_S_MAX, Statement, StatementKind},
+    text::{
+        EncodingError, NotText, decode_text, decode_text_lossy, error_chain, looks_secret,
+        path_unless_secret, to_utf8, trimmed, without_bom,
+    },
+    trust::TRUST_BYTES_MAX,
+};
+#[cfg(any(test, feature = "sign"))]
+#[doc(hidden)]
+pub use self::{
+    root_key::{FirstTerms, ROOT_KEY_BYTES_MAX, RootKey, RootKeyError, RootKeyFileError},
+    sign::SigningKey,
+};

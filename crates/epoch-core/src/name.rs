@@ -10,11 +10,11 @@ pub const SCOPE_BYTES_MAX: usize = 512;
 /// Longest holder, in bytes of UTF-8. With the longest scope, a certificate stays under 2 KiB.
 pub const HOLDER_BYTES_MAX: usize = 256;
 /// Longest principal, in bytes of UTF-8.
-pub const PRINCIPAL_BYTES_MAX: usize = 256;
+const PRINCIPAL_BYTES_MAX: usize = 256;
 /// Longest intent id, in bytes of UTF-8.
-pub const INTENT_ID_BYTES_MAX: usize = 256;
+const INTENT_ID_BYTES_MAX: usize = 256;
 /// Longest task, in bytes of UTF-8.
-pub const TASK_BYTES_MAX: usize = 1_024;
+const TASK_BYTES_MAX: usize = 1_024;
 
 /// Why a name was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -20,11 +20,11 @@ use crate::sync::lock;
 use crate::thumbprint::{HolderJwk, HolderJwkError, Thumbprint};
 
 /// The `typ` of a proof's header.
-pub const PROOF_TYPE: &str = "dpop+jwt";
+pub(crate) const PROOF_TYPE: &str = "dpop+jwt";
 /// Longest proof, in bytes; a longer one is refused before it is parsed.
 pub const PROOF_BYTES_MAX: usize = 4 * 1024;
 /// Longest `jti` of a proof, in bytes.
-pub const PROOF_JTI_BYTES_MAX: usize = 128;
+const PROOF_JTI_BYTES_MAX: usize = 128;
 /// The default limit on the difference between a proof's time and the verifier's, in milliseconds.
 pub const PROOF_WINDOW_MS_DEFAULT: u64 = 60_000;
 /// The default capacity of the replay cache. An entry takes about 200 bytes, and stays for at most

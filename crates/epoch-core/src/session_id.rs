@@ -44,7 +44,7 @@ impl FromStr for SessionId {
         let parse = || {
             let mut parts = text.split('.');
             let id = Self {
-                // Accept a placeholder as the open id: a session that an older version opened may
+                // Accept a placeholder as the open id: a stored session of an early format may
                 // have one.
                 open_id: OpenId(hyphenated(parts.next()?)?),
                 index: parts.next()?.parse().ok()?,

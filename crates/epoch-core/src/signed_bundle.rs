@@ -39,6 +39,7 @@ impl SignedBundle {
     /// # Errors
     /// The payload is not a valid bundle, there are no signatures or too many, or a key signs
     /// twice.
+    #[doc(hidden)]
     pub fn from_parts(
         payload: String,
         signatures: Vec<(KeyId, Signature)>,
@@ -71,6 +72,7 @@ impl SignedBundle {
     }
 
     /// The signatures.
+    #[doc(hidden)]
     #[must_use]
     pub fn signatures(&self) -> &[(KeyId, Signature)] {
         &self.signatures

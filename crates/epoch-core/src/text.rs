@@ -78,7 +78,6 @@ const SECRET_CHARACTERS_MIN: usize = 32;
 /// Formats the path of a file that could not be opened, for an error message. People sometimes pass
 /// a token or a key where its file name is expected, so a path that looks like a secret is replaced
 /// by a remark.
-#[doc(hidden)]
 #[must_use]
 pub fn path_unless_secret(path: &Path) -> Cow<'_, str> {
     let text = path.to_string_lossy();
@@ -91,7 +90,6 @@ pub fn path_unless_secret(path: &Path) -> Cow<'_, str> {
 /// Whether `text` looks like a PEM key, a root key, an `Authorization` header, a token, a ticket
 /// or a grant's handle. A folder may precede the secret, because callers make relative paths
 /// absolute.
-#[doc(hidden)]
 #[must_use]
 pub fn looks_secret(text: &str) -> bool {
     let name = text.rsplit('/').next().unwrap_or(text).trim();

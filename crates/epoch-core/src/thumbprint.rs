@@ -10,7 +10,7 @@ use crate::json::{self, JsonObject};
 use crate::keys::KeyId;
 
 /// Longest JWK of a holder, in bytes; a longer one is refused before it is parsed.
-pub const HOLDER_JWK_BYTES_MAX: usize = 2 * 1024;
+const HOLDER_JWK_BYTES_MAX: usize = 2 * 1024;
 /// The members that only private and symmetric keys have: RFC 7518, section 6, and RFC 8037.
 const PRIVATE_MEMBERS: [&str; 8] = ["d", "k", "p", "q", "dp", "dq", "qi", "oth"];
 

@@ -20,7 +20,6 @@ pub trait Batchable: Message + Default {
 }
 
 /// Passes the list of batchable methods to another macro.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! with_batchable {
     ($then:ident) => {
