@@ -14,7 +14,7 @@ use crate::clock;
 /// A guard that trusts the cluster with this pin. It follows key changes while the
 /// [`TrustFollower`] lives.
 pub async fn pinned_guard(client: Client, pin: Pin) -> Result<(TrustFollower, SqliteGuard)> {
-    let trust = TrustFollower::start(client, pin, TrustSettings::default()).await?;
+    let trust = TrustFollower::start(client, pin.into(), TrustSettings::default()).await?;
     let guard = SqliteGuard::new(Arc::clone(trust.verifier()), SqliteSettings::default());
     Ok((trust, guard))
 }

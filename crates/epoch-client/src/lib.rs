@@ -337,9 +337,9 @@
 //! ```no_run
 //! use std::time::{SystemTime, UNIX_EPOCH};
 //!
-//! use epoch_client::{Client, Pin, TrustFollower, TrustSettings};
+//! use epoch_client::{Client, Pins, TrustFollower, TrustSettings};
 //!
-//! # async fn example(client: Client, pin: Pin, token: &str) -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn example(client: Client, pins: Pins, token: &str) -> Result<(), Box<dyn std::error::Error>> {
 //! let settings = TrustSettings {
 //!     audience: Some("ledger".to_owned()),
 //!     // One stolen node key then forges nothing. Acquires must request as many signatures.
@@ -347,7 +347,7 @@
 //!     file: Some("/var/lib/ledger/trust.json".into()),
 //!     ..TrustSettings::default()
 //! };
-//! let follower = TrustFollower::start(client, pin, settings).await?;
+//! let follower = TrustFollower::start(client, pins, settings).await?;
 //! let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis().try_into()?;
 //! let certificate = follower.verify(token, now_ms).await?;
 //! println!("{} at epoch {}", certificate.scope(), certificate.epoch());
@@ -448,8 +448,8 @@ pub use watch::{Watch, Watched};
 
 pub use epoch_core::{
     AttemptNumber, Certificate, Cursor, Epoch, GrantHandle, GrantHandleError, Holder, HolderKey,
-    Incarnation, IntentId, OpenId, Pin, Position, Reason, Receipt, RequestId, Scope, SessionHash,
-    SessionId, StepNumber, Task, TaskAttempt, Thumbprint, VerifyError,
+    Incarnation, IntentId, OpenId, Pin, Pins, Position, Reason, Receipt, RequestId, Scope,
+    SessionHash, SessionId, StepNumber, Task, TaskAttempt, Thumbprint, VerifyError,
 };
 pub use epoch_proto::v1;
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use epoch_core::{CachedVerifier, Certificate, Pin, Pins, Trust, TrustError, VerifyError};
+use epoch_core::{CachedVerifier, Certificate, Pins, Trust, TrustError, VerifyError};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -100,6 +100,9 @@ impl TrustFollower {
     /// Starts following, from the trust file if there is one. Returns after the first fetch, even
     /// if that failed: it is retried in the background.
     ///
+    /// `pins` is one pin or a list. The follower goes on to a later pin once the cluster has that
+    /// root key, and then refuses the earlier ones.
+    ///
     /// Call this within a tokio runtime. The fetches have a thread of their own, so they go on
     /// while that runtime is blocked, and after it has shut down.
     ///
@@ -107,19 +110,6 @@ impl TrustFollower {
     /// The trust file is unreadable or damaged. Without it a rollback would go unnoticed, so the
     /// operator must accept that by removing the file.
     pub async fn start(
-        client: Client,
-        pin: Pin,
-        settings: TrustSettings,
-    ) -> Result<Self, TrustFileError> {
-        Self::start_with_pins(client, pin.into(), settings).await
-    }
-
-    /// Like [`start`](Self::start), with a list of pins. The follower goes on to a later pin once
-    /// the cluster has that root key, and then refuses the earlier ones.
-    ///
-    /// # Errors
-    /// The same errors as [`start`](Self::start).
-    pub async fn start_with_pins(
         client: Client,
         pins: Pins,
         settings: TrustSettings,
@@ -130,7 +120,7 @@ impl TrustFollower {
                 let is_cut_off = store::load_cut_off(&trust, path)?;
                 (trust, is_cut_off)
             }
-            None => (Trust::with_pins(pins), false),
+            None => (Trust::new(pins), false),
         };
         // A secret, mostly random key for the cache's hash.
         let hash_key = Uuid::new_v4().into_bytes();

@@ -44,17 +44,12 @@ impl SignedStatement {
 }
 
 impl Trust {
-    /// Trust that has seen no bundle yet.
+    /// Trust that has seen no bundle yet. It takes one [`Pin`], or [`Pins`] for a resource that must
+    /// follow a replacement of the root key.
     #[must_use]
-    pub fn new(pin: Pin) -> Self {
-        Self::with_pins(pin.into())
-    }
-
-    /// Like [`new`](Self::new), for a resource that must follow a replacement of the root key.
-    #[must_use]
-    pub fn with_pins(pins: Pins) -> Self {
+    pub fn new(pins: impl Into<Pins>) -> Self {
         Self {
-            pins,
+            pins: pins.into(),
             bundle: None,
             statement: None,
         }
@@ -78,7 +73,7 @@ impl Trust {
     pub fn repinned(self, pins: Pins) -> Self {
         match pins.starting_at(&self.pin().root) {
             Some(pins) if pins.first() == self.pin() => Self { pins, ..self },
-            Some(_) | None => Self::with_pins(pins),
+            Some(_) | None => Self::new(pins),
         }
     }
 
@@ -117,7 +112,7 @@ impl Trust {
         if let Some(pins) = self.pins.starting_at(&newest.terms().root)
             && pins != self.pins
         {
-            let mut next = Self::with_pins(pins);
+            let mut next = Self::new(pins);
             next.adopt(chain)?;
             *self = next;
             return Ok(true);

@@ -55,7 +55,7 @@ impl RemoteCluster {
         };
         Ok(async move {
             tokio::spawn(warn_if_unknown(client.clone()));
-            let trust = TrustFollower::start_with_pins(client.clone(), pins, trust).await?;
+            let trust = TrustFollower::start(client.clone(), pins, trust).await?;
             Ok(Self { client, trust })
         })
     }

@@ -22,7 +22,7 @@ mod usable;
 pub use self::clocks::{CLOCKS_APART_MS_MAX, ClockSummary};
 pub use self::expiry::is_due_for_renewal;
 use self::finding::finding;
-pub use self::nodes::{VoterCount, state};
+pub use self::nodes::VoterCount;
 pub use self::pace::{FLUSH_HANGS_MS, FLUSH_MS_MAX, ROUND_TRIP_MS_MAX, pace};
 pub use self::stopping::may_stop;
 pub use self::tolerance::describe_tolerance;

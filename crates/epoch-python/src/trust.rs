@@ -31,7 +31,7 @@ pub(crate) struct ClientTrust {
 impl ClientTrust {
     pub(crate) fn new(pins: Option<Pins>) -> Self {
         Self {
-            pinned: pins.map(Trust::with_pins),
+            pinned: pins.map(Trust::new),
             ..Self::default()
         }
     }

@@ -53,7 +53,7 @@ impl VerifierArguments {
             file: self.trust_file,
             ..TrustSettings::default()
         };
-        let start = TrustFollower::start_with_pins(self.cluster.connect()?, pins, settings);
+        let start = TrustFollower::start(self.cluster.connect()?, pins, settings);
         let starting = start.map(|result| result.map_err(Arc::new));
         let starting = starting.boxed().shared();
         // The first poll reads the trust file, so only that poll can fail.

@@ -50,7 +50,7 @@ async fn caller(access: &Access, log: &Recorder) -> Result<Caller> {
         ..TrustSettings::default()
     };
     Ok(Caller {
-        trust: TrustFollower::start_with_pins(client.clone(), access.pin.clone(), settings).await?,
+        trust: TrustFollower::start(client.clone(), access.pin.clone(), settings).await?,
         client,
         log: log.clone(),
         holder: access.holder.clone(),

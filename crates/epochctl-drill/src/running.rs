@@ -63,7 +63,7 @@ impl RunningCluster {
 
     pub(crate) async fn check_pin(&self, client: &Client) -> Result<(), NotRun> {
         let (bundles, _statements) = client.bundles(0).await?;
-        let adopted = Trust::with_pins(self.pin.clone()).adopt(&bundles);
+        let adopted = Trust::new(self.pin.clone()).adopt(&bundles);
         adopted.map_err(|error| anyhow!("the pin is not this cluster's: {error}"))?;
         Ok(())
     }

@@ -87,7 +87,7 @@ impl SuppliedChain {
 
     /// Verifies the bundles under one of the pins.
     pub(crate) fn trust(&self, pins: &Pins) -> CliResult<Trust> {
-        let mut trust = Trust::with_pins(pins.clone());
+        let mut trust = Trust::new(pins.clone());
         self.extend(&mut trust)?;
         Ok(trust)
     }

@@ -112,7 +112,7 @@ impl Head {
 
 /// Follows `chain` from one of the pins, and returns the newest bundle.
 fn newest_bundle(pins: &Pins, chain: &[SignedBundle]) -> Result<Bundle, TrustError> {
-    let mut trust = Trust::with_pins(pins.clone());
+    let mut trust = Trust::new(pins.clone());
     trust.adopt(chain)?;
     trust.bundle().cloned().ok_or(TrustError::EmptyChain)
 }

@@ -251,7 +251,11 @@ async fn rust_and_python_share_one_sqlite_file() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("shared.db").display().to_string();
     let client = cluster.library_client()?;
-    let trust = TrustFollower::start(client.clone(), cluster.pin()?, TrustSettings::default());
+    let trust = TrustFollower::start(
+        client.clone(),
+        cluster.pin()?.into(),
+        TrustSettings::default(),
+    );
     let guard = SqliteGuard::new(
         Arc::clone(trust.await?.verifier()),
         SqliteSettings::default(),

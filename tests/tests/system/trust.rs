@@ -97,9 +97,9 @@ async fn keys_are_rotated_under_load_and_retired_without_the_root_key() -> Resul
     let (client, pin) = (cluster.library_client()?, cluster.pin()?);
     fs::remove_file(cluster.path().join("root-key.json"))?;
     let resource =
-        TrustFollower::start(client.clone(), pin.clone(), TrustSettings::default()).await?;
+        TrustFollower::start(client.clone(), pin.clone().into(), TrustSettings::default()).await?;
     // A program that is not async starts its follower on a runtime that does nothing afterwards.
-    let start = TrustFollower::start(client.clone(), pin.clone(), TrustSettings::default());
+    let start = TrustFollower::start(client.clone(), pin.clone().into(), TrustSettings::default());
     let not_async = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         anyhow::Ok(runtime.block_on(start)?)

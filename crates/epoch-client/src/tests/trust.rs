@@ -108,7 +108,7 @@ fn certificate(incarnation: u8, key_number: u8, ahead_ms: u64) -> String {
 }
 
 async fn start(nodes: &[&FakeNode], settings: TrustSettings) -> TrustFollower {
-    let started = TrustFollower::start(client(nodes), root(1).pin(), settings).await;
+    let started = TrustFollower::start(client(nodes), root(1).pin().into(), settings).await;
     started.unwrap()
 }
 
@@ -263,7 +263,11 @@ fn a_follower_does_not_take_over_the_connections_of_a_client_whose_runtime_has_e
     serve(&node, &[&old]);
     let (client, follower) = Runtime::new().unwrap().block_on(async {
         let client = Client::connect([node.endpoint.clone()], Options::default()).unwrap();
-        let started = TrustFollower::start(client.clone(), root(1).pin(), TrustSettings::default());
+        let started = TrustFollower::start(
+            client.clone(),
+            root(1).pin().into(),
+            TrustSettings::default(),
+        );
         (client, started.await.unwrap())
     });
     serve(&node, &[&old, &new]);
@@ -296,7 +300,7 @@ async fn the_trust_file_prevents_a_rollback_by_a_restart() {
     assert_eq!((sequence(&follower), sequence(&without_file)), (2, 1));
 
     std::fs::write(&file, "{}").unwrap();
-    let refused = TrustFollower::start(client(&[&node]), root(1).pin(), settings()).await;
+    let refused = TrustFollower::start(client(&[&node]), root(1).pin().into(), settings()).await;
     assert!(matches!(refused, Err(TrustFileError::Content { .. })));
 }
 

@@ -39,7 +39,7 @@ pub(super) fn load(pins: Pins, path: &Path) -> Result<Trust, TrustFileError> {
     match read {
         Ok(_bytes) => Trust::from_json_with_pins(pins, &content)
             .map_err(|error| TrustFileError::Content { path, error }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Trust::with_pins(pins)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Trust::new(pins)),
         Err(error) => Err(TrustFileError::Unreadable { path, error }),
     }
 }

@@ -73,7 +73,7 @@ fn under_new_root(signers: &[u8], sequence: u64) -> [SignedBundle; 1] {
 
 #[test]
 fn a_later_pin_outranks_whatever_the_old_root_key_has_signed_or_signs() {
-    let mut trust = Trust::with_pins(both_pins());
+    let mut trust = Trust::new(both_pins());
     assert_eq!(trust.adopt(&[restored()]), Ok(true));
     assert_eq!(trust.adopt(&under_new_root(&[NEW_ROOT], 6)), Ok(true));
     assert_eq!(*trust.pins(), pin_of(NEW_ROOT).into());

@@ -3,12 +3,6 @@
 use super::finding::finding;
 use crate::v1::{Finding, Node, StatusResponse};
 
-/// Returns a node's state, such as `up` or `unheard`.
-#[must_use]
-pub fn state(node: &Node) -> &str {
-    &node.state
-}
-
 /// How many voters the responding node reaches, itself included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VoterCount {
@@ -22,7 +16,8 @@ impl VoterCount {
     /// Counts the voters in a status.
     #[must_use]
     pub fn of(status: &StatusResponse) -> Self {
-        let reachable = voters(status).filter(|node| !matches!(state(node), "unheard" | "lost"));
+        let reachable =
+            voters(status).filter(|node| !matches!(node.state.as_str(), "unheard" | "lost"));
         Self {
             reachable: reachable.count(),
             all: voters(status).count(),
@@ -48,11 +43,11 @@ pub(super) fn takes_acquires(status: &StatusResponse) -> bool {
 }
 
 pub(super) fn is_unheard(status: &StatusResponse, id: u64) -> bool {
-    voters(status).any(|node| node.id == id && state(node) == "unheard")
+    voters(status).any(|node| node.id == id && node.state == "unheard")
 }
 
 fn is_self_lost(status: &StatusResponse) -> bool {
-    voters(status).any(|node| node.id == status.node && state(node) == "lost")
+    voters(status).any(|node| node.id == status.node && node.state == "lost")
 }
 
 fn lacks_majority(status: &StatusResponse) -> bool {
@@ -72,7 +67,7 @@ pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
 }
 
 fn no_majority(status: &StatusResponse) -> Finding {
-    let intact = voters(status).filter(|node| state(node) != "lost");
+    let intact = voters(status).filter(|node| node.state != "lost");
     if intact.count() * 2 <= voters(status).count() {
         return finding(
             "no_majority",
@@ -81,7 +76,7 @@ fn no_majority(status: &StatusResponse) -> Finding {
              --help`",
         );
     }
-    let down = voters(status).filter(|node| state(node) == "unheard");
+    let down = voters(status).filter(|node| node.state == "unheard");
     let down: Vec<_> = down
         .map(|node| format!("node {} ({})", node.id, node.peer))
         .collect();
@@ -105,7 +100,7 @@ pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
     }
     // Without a majority no node can be replaced, so a lost one gets no advice of its own either.
     let is_covered = |node: &Node| {
-        let is_absent = matches!(state(node), "unheard" | "empty" | "lost");
+        let is_absent = matches!(node.state.as_str(), "unheard" | "empty" | "lost");
         lacks_majority(status) && is_voter(node) && is_absent
     };
     let others = status.nodes.iter().filter(|node| !is_covered(node));
@@ -175,7 +170,7 @@ fn of_node(node: &Node) -> Option<Finding> {
         true => replace(id),
         false => format!("remove it: `epochctl member remove {id}`"),
     };
-    Some(match state(node) {
+    Some(match node.state.as_str() {
         "up" => return None,
         "unheard" => finding(
             "node_unheard",

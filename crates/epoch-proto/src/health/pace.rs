@@ -1,7 +1,7 @@
 //! Findings about slow disks and links.
 
 use super::finding::finding;
-use super::nodes::{VoterCount, state, voters};
+use super::nodes::{VoterCount, voters};
 use crate::v1::{Finding, Node, StatusResponse};
 
 /// The longest round trip between voters that a cluster works with.
@@ -45,7 +45,7 @@ pub(super) fn time_outs(status: &StatusResponse) -> Option<String> {
 /// deadline, this names those nodes. Their disks matter because a node signs only what it has
 /// stored.
 fn waits_for_signers(status: &StatusResponse) -> Option<String> {
-    let signs = |node: &&Node| !node.cannot_sign && matches!(state(node), "up" | "behind");
+    let signs = |node: &&Node| !node.cannot_sign && matches!(node.state.as_str(), "up" | "behind");
     let signers: Vec<_> = voters(status).filter(signs).collect();
     let is_slow = |node: &&Node| node.flush_us >= Some(FLUSH_TIMES_OUT_MS * 1_000);
     let are_slow = !signers.is_empty() && signers.iter().all(is_slow);
@@ -65,7 +65,7 @@ fn waits_for_disks(status: &StatusResponse, flush_ms: u64) -> Option<String> {
     // On a follower, a voter that does not answer still counts, because the leader may reach it. A
     // voter that the leader cannot reach either is marked as stalled.
     let follows = status.leader.is_some_and(|leader| leader != status.node);
-    let takes_writes = |node: &&Node| match state(node) {
+    let takes_writes = |node: &&Node| match node.state.as_str() {
         _ if node.stalled => false,
         "lost" => false,
         "unheard" => follows,

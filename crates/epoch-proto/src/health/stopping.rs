@@ -2,7 +2,7 @@
 //!
 //! Invariant: the answer is yes only if the status shows it. Anything unknown counts as no.
 
-use super::nodes::{VoterCount, is_voter, state, voters};
+use super::nodes::{VoterCount, is_voter, voters};
 use super::tolerance::{has_usable_key, linked};
 use super::usable::{flaw, usable};
 use super::{clocks, grants, outage};
@@ -28,7 +28,7 @@ pub fn may_stop(status: &StatusResponse, node: u64) -> Result<(), String> {
         ));
     };
     let is_current = status.leader == Some(status.node) && VoterCount::of(status).is_majority();
-    if !is_voter(stopping) || is_current && matches!(state(stopping), "unheard" | "lost") {
+    if !is_voter(stopping) || is_current && matches!(stopping.state.as_str(), "unheard" | "lost") {
         return Ok(());
     }
     if !grants(status) {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::clocks::CLOCKS_APART_MS_MAX;
-use super::nodes::{state, voters};
+use super::nodes::voters;
 use super::pace::{ROUND_TRIP_MS_MAX, pace};
 use crate::rough_size;
 use crate::v1::{Node, StatusResponse};
@@ -18,7 +18,7 @@ const FLUSH_MAY_HANG_MS: u64 = 2_000;
 /// Returns why a quorum cannot rely on `node`, or `None` if it can.
 pub(super) fn flaw(status: &StatusResponse, node: &Node) -> Option<String> {
     let id = node.id;
-    match state(node) {
+    match node.state.as_str() {
         "up" if node.flush_us >= Some(FLUSH_MAY_HANG_MS * 1_000) => Some(format!(
             "the disk of node {id} is slow or hangs: a flush takes {}",
             pace(node.flush_us)
@@ -72,7 +72,7 @@ fn hidden_flaw(status: &StatusResponse, node: &Node) -> Option<String> {
 /// # Errors
 /// Returns the reason why the voters must stay.
 pub fn may_change_voters(status: &StatusResponse, next: &BTreeSet<u64>) -> Result<(), String> {
-    let is_running = |node: &&Node| !matches!(state(node), "unheard" | "lost" | "stalled");
+    let is_running = |node: &&Node| !matches!(node.state.as_str(), "unheard" | "lost" | "stalled");
     let staying = status.nodes.iter().filter(|node| next.contains(&node.id));
     let running: Vec<_> = staying.filter(is_running).collect();
     let flaws = running.iter().filter_map(|node| hidden_flaw(status, node));

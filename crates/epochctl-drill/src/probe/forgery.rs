@@ -29,7 +29,7 @@ pub(super) struct Pattern {
 
 impl Pattern {
     pub(super) async fn of(examiner: &Examiner<'_>, grant: &HeldGrant) -> Result<Self> {
-        let mut trust = Trust::with_pins(examiner.access.pin.clone());
+        let mut trust = Trust::new(examiner.access.pin.clone());
         let (bundles, statements) = examiner.holder.client.bundles(0).await?;
         trust.adopt(&bundles)?;
         let now_ms = epoch_os::clock::unix_ms();

@@ -235,13 +235,13 @@ fn starting_trust(
 ) -> Result<Trust, InstallError> {
     if installed.pin.is_empty() {
         let pins = changes.pins.clone().filter(|_| !changes.protect.is_empty());
-        return pins.map(Trust::with_pins).ok_or(InstallError::NotInstalled);
+        return pins.map(Trust::new).ok_or(InstallError::NotInstalled);
     }
     let trust = installed.trust_with_next_pins(git);
     match (&changes.pins, trust) {
         (None, trust) => Ok(trust?),
         (Some(given), Ok(trust)) if changes.replace_pin => Ok(trust.repinned(given.clone())),
-        (Some(given), Err(_damaged)) if changes.replace_pin => Ok(Trust::with_pins(given.clone())),
+        (Some(given), Err(_damaged)) if changes.replace_pin => Ok(Trust::new(given.clone())),
         (Some(given), trust) => {
             let trust = trust?;
             let installed = installed.pin.clone();

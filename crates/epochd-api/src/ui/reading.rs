@@ -39,7 +39,7 @@ pub(crate) fn viewer_name(viewer: Option<&Principal>) -> String {
 fn doubt(status: &v1::StatusResponse) -> Option<&'static str> {
     let state = |id| {
         let node = status.nodes.iter().find(|node| node.id == id);
-        node.map(health::state)
+        node.map(|node| node.state.as_str())
     };
     let health::VoterCount { reachable, all } = health::VoterCount::of(status);
     match status.leader {

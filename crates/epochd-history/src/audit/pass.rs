@@ -51,7 +51,7 @@ pub(super) struct Pass {
 impl Pass {
     pub(super) fn new(pins: &Pins, hindsight: Hindsight) -> Self {
         Self {
-            trust: Trust::with_pins(pins.clone()),
+            trust: Trust::new(pins.clone()),
             logs: Vec::new(),
             hindsight,
         }

@@ -8,7 +8,7 @@ use rusqlite::{Connection, OptionalExtension as _};
 
 pub(crate) async fn follow(client: Client, pin: &str) -> anyhow::Result<TrustFollower> {
     let settings = TrustSettings::default();
-    Ok(TrustFollower::start_with_pins(client, pin.parse()?, settings).await?)
+    Ok(TrustFollower::start(client, pin.parse()?, settings).await?)
 }
 
 pub(crate) async fn epoch_of(trust: &TrustFollower, id: &str, token: &str) -> anyhow::Result<u64> {

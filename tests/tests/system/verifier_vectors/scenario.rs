@@ -23,7 +23,7 @@ impl Scenario {
             head["error"] = variants(error).into();
         }
         let verifier = parsed.ok().map(|pins| {
-            let verifier = Verifier::pinned(Trust::with_pins(pins)).with_signatures(signatures);
+            let verifier = Verifier::pinned(Trust::new(pins)).with_signatures(signatures);
             match audience {
                 Some(audience) => verifier.with_audience(audience),
                 None => verifier,

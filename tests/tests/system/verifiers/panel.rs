@@ -84,7 +84,7 @@ impl Panel {
                 ..TrustSettings::default()
             };
             let follower =
-                TrustFollower::start(cluster.library_client()?, cluster.pin()?, settings);
+                TrustFollower::start(cluster.library_client()?, cluster.pin()?.into(), settings);
             rust.insert(signatures, follower.await?);
         }
         let mut python = Python::without_cluster()?;

@@ -134,7 +134,11 @@ async fn a_client_that_has_met_a_trial_restore_returns_to_the_cluster_that_prove
     let old = first(1);
     serve(&node, &[&old]);
     let client = client(&[&node]);
-    let follower = TrustFollower::start(client.clone(), root(1).pin(), TrustSettings::default());
+    let follower = TrustFollower::start(
+        client.clone(),
+        root(1).pin().into(),
+        TrustSettings::default(),
+    );
     let follower = follower.await.unwrap();
     let refusal = async || {
         let read = client.get(GetRequest::default()).await;

@@ -12,7 +12,8 @@ async fn suspendable(
     }
     let clock = SuspendableClock::default();
     let client = client_with(nodes, clock.options());
-    let started = TrustFollower::start(client, root(1).pin(), TrustSettings::default()).await;
+    let started =
+        TrustFollower::start(client, root(1).pin().into(), TrustSettings::default()).await;
     (clock, started.unwrap())
 }
 
@@ -189,7 +190,8 @@ async fn the_cluster_is_not_down_before_every_node_was_tried() {
         ..clock.options()
     };
     let client = client_with(&[&node], options);
-    let started = TrustFollower::start(client, root(1).pin(), TrustSettings::default()).await;
+    let started =
+        TrustFollower::start(client, root(1).pin().into(), TrustSettings::default()).await;
     let follower = started.unwrap();
     node.reply::<BundleRequest>(&[Silence]);
     clock.suspend(MAX_AGE);

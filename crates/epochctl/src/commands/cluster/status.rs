@@ -111,7 +111,7 @@ async fn assess_older(cli: &Globals, status: &mut v1::StatusResponse) -> v1::Hea
         let Some(node) = status.nodes.iter_mut().find(|node| node.id == seen.id) else {
             continue;
         };
-        if health::state(node) == "up" {
+        if node.state == "up" {
             node.state = seen.state;
         }
         node.cannot_reach = seen.cannot_reach;
@@ -258,7 +258,7 @@ fn nodes(nodes: &[v1::Node]) -> String {
             &[
                 ("NODE", &|node| node.id.to_string()),
                 ("ROLE", &|node| node.role.clone()),
-                ("STATE", &|node| health::state(node).to_owned()),
+                ("STATE", &|node| node.state.clone()),
                 ("CLIENT", &|node| node.client.clone()),
                 ("PEER", &|node| address(node, &node.peer)),
                 ("ADMIN", &|node| address(node, &node.admin)),

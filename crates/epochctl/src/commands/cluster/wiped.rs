@@ -19,7 +19,7 @@ pub(super) async fn mark_wiped_voters(status: &mut v1::StatusResponse) {
     }
     let mut probes = JoinSet::new();
     for (index, node) in status.nodes.iter().enumerate() {
-        if node.role != "learner" && health::state(node) == "unheard" {
+        if node.role != "learner" && node.state == "unheard" {
             for scheme in ["https", "http"] {
                 let url = format!("{scheme}://{}/readyz", node.client);
                 probes.spawn(async move { is_waiting(url).await?.then_some(index) });
