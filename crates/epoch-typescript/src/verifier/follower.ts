@@ -24,6 +24,19 @@ import { Trust } from './trust.js';
  */
 const INTERVAL_MS_MAX = 5000;
 
+/** What one fetch has collected from the nodes. */
+interface Round {
+  /** The trust with which the fetch began. */
+  readonly before: Trust;
+  /** How many nodes had a valid chain. */
+  answers: number;
+  readonly failures: string[];
+  /** The newest bundle of each rival chain. */
+  readonly rivals: Bundle[];
+  /** Aborted once the answers suffice, which ends the other requests. */
+  readonly enough: AbortController;
+}
+
 export class Follower {
   trust: Trust;
   /**
@@ -48,11 +61,12 @@ export class Follower {
     this.#file = file;
     this.#origins = route.origins;
     this.#http = new Sockets(route, true);
-    this.schedule = new Schedule(async (turn) => {
-      // A follower that refuses everything has no reason to make its callers wait.
-      const isAnswered = (await this.#fetch(turn)) || this.isCutOff || !this.trust.bundle;
+    const fetch = async (turn: Turn) => {
+      // A follower that is cut off refuses everything, so it has no reason to make its callers wait.
+      const isAnswered = (await this.#fetch(turn)) || this.isCutOff;
       return { isAnswered, pauseMs: this.#intervalMs() };
-    });
+    };
+    this.schedule = new Schedule(fetch, () => this.trust.bundle !== undefined);
   }
 
   close(): void {
@@ -68,41 +82,53 @@ export class Follower {
   }
 
   /**
-   * Tries the nodes in turn until one has a valid chain, starting at a different node each time. A fetch on demand
-   * continues until a node has a newer chain. Resolves to whether any node's chain was valid.
+   * Asks the nodes until one has a valid chain, and resolves to whether one had. A fetch on demand continues until a
+   * node has a newer chain.
+   *
+   * While the follower is behind, it needs a majority of the nodes instead. A node that has lost the others still
+   * serves a retired key, but of a majority, one has the newest bundle. It adopts a minority's bundles all the same.
    */
   async #fetch({ isOnDemand, isFirstAwake, isBehind }: Turn): Promise<boolean> {
     // Connect anew after a freeze. A node or a firewall may have dropped the idle connections meanwhile.
     if (isFirstAwake) this.#http.close();
+    // Start at a different node each time.
     const first = this.#fetches++ % this.#origins.length;
     const origins = [...this.#origins.slice(first), ...this.#origins.slice(0, first)];
     const before = this.trust;
-    const failures: string[] = [];
-    const rivals: Bundle[] = [];
-    // A node that is cut off from the others still serves a retired key. Of a majority, one has the newest bundle.
+    const round: Round = { before, answers: 0, failures: [], rivals: [], enough: new AbortController() };
     const answersMin = isBehind ? Math.floor(origins.length / 2) + 1 : 1;
-    let answers = 0;
-    for (const origin of origins) {
-      if (this.isClosed) break;
-      try {
-        await this.#fetchFrom(origin, rivals);
-        this.#warnings.delete(origin);
-        if (++answers >= answersMin && (this.trust !== before || !isOnDemand)) break;
-      } catch (error) {
-        failures.push(`${origin} (${rootCause(error)})`);
-        if (!(error instanceof Invalid)) continue;
-        this.#warn(origin, `the trust bundles of ${origin} are refused: ${error.message}`);
-      }
+    const ask = async (origin: string) => {
+      if (this.isClosed || round.enough.signal.aborted) return;
+      await this.#ask(origin, round);
+      if (round.answers >= answersMin && (this.trust !== before || !isOnDemand)) round.enough.abort();
+    };
+    if (isBehind) {
+      // Callers wait for this fetch, so a silent node must not delay the others.
+      await Promise.all(origins.map(ask));
+    } else {
+      for (const origin of origins) await ask(origin);
     }
-    const hasSucceeded = answers > 0;
+    const hasSucceeded = round.answers > 0;
     const wasCutOff = this.isCutOff;
-    const isRivalled = rivals.some((rival) => this.#rivals.record(rival, this.trust));
+    const isRivalled = round.rivals.some((rival) => this.#rivals.record(rival, this.trust));
     const isInDoubt = isRivalled || (wasCutOff && !this.#rivals.areOutdated(before, this.trust));
     this.isCutOff = isInDoubt && !(hasSucceeded && (await this.#hasQuorum(origins)));
     if (hasSucceeded) this.#warnings.delete('cluster');
-    else if (!this.#warnings.has('cluster')) this.#warn('cluster', this.#outage(failures));
+    else if (!this.#warnings.has('cluster')) this.#warn('cluster', this.#outage(round.failures));
     await this.#save(this.trust !== before || this.isCutOff !== wasCutOff);
-    return hasSucceeded;
+    return round.answers >= answersMin;
+  }
+
+  /** Fetches from one node, and records the outcome in `round`. */
+  async #ask(origin: string, round: Round): Promise<void> {
+    try {
+      await this.#fetchFrom(origin, round);
+      this.#warnings.delete(origin);
+      round.answers++;
+    } catch (error) {
+      round.failures.push(`${origin} (${rootCause(error)})`);
+      if (error instanceof Invalid) this.#warn(origin, `the trust bundles of ${origin} are refused: ${error.message}`);
+    }
   }
 
   /** Whether a node proves that the cluster of the trusted bundle has a quorum now. */
@@ -123,17 +149,19 @@ export class Follower {
   }
 
   /** Adopts one node's bundles and statements. If its chain is a rival, adds the newest bundle to `rivals`. */
-  async #fetchFrom(origin: string, rivals: Bundle[]): Promise<void> {
+  async #fetchFrom(origin: string, { before, rivals, enough }: Round): Promise<void> {
     // Fetch the newest known bundle too, to detect a node that has a different bundle with that number.
     const after = (this.trust.bundle?.sequence ?? 1) - 1;
-    let chain = await readNodeChain(this.#http, origin, after);
+    let chain = await readNodeChain(this.#http, origin, after, enough.signal);
     let adopted = outcomeOf(() => this.trust.withChain(chain.bundles));
     if (after > 0 && adopted instanceof Invalid) {
       // Read from the start: the chain may belong to a new incarnation, or the root key may have restarted it.
-      chain = await readNodeChain(this.#http, origin, 0);
+      chain = await readNodeChain(this.#http, origin, 0, enough.signal);
       adopted = outcomeOf(() => this.trust.withChain(chain.bundles));
     }
     if (adopted instanceof Invalid) {
+      // A node that another has overtaken in this fetch still counts, or the order of the answers would decide.
+      if (adopted.check === 'Rollback' && outcomeOf(() => before.withChain(chain.bundles)) instanceof Trust) return;
       const newest = chain.bundles.at(-1)?.bundle;
       if (adopted.check === 'OtherRoot' && newest && this.#hasNewSigner(newest)) rivals.push(newest);
       throw adopted;

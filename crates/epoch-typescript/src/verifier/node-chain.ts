@@ -21,11 +21,11 @@ export interface NodeChain {
 }
 
 /** Reads the bundles whose number is above `after`, and the statements of the last page. */
-export async function readNodeChain(http: Http, origin: string, after: number): Promise<NodeChain> {
+export async function readNodeChain(http: Http, origin: string, after: number, stop: AbortSignal): Promise<NodeChain> {
   const chain: NodeChain = { bundles: [], statements: [] };
   // Each page is parsed as it arrives, so that a server which is no node cannot fill the memory.
   await readChain(async (last) => {
-    const page = await fetchPage(http, origin + bundlePath(last));
+    const page = await fetchPage(http, origin + bundlePath(last), stop);
     for (const text of page.bundles) append(chain.bundles, new SignedBundle(text));
     chain.statements = page.statements;
     return { ...page, statements: [] };
@@ -53,9 +53,10 @@ export async function readQuorumProof(http: Http, origin: string, challenge: str
   return typeof answer?.body.proof === 'string' ? answer.body.proof : '';
 }
 
-async function fetchPage(http: Http, url: string): ReturnType<FetchPage> {
+async function fetchPage(http: Http, url: string, stop: AbortSignal): ReturnType<FetchPage> {
   // A cache on the way could hold an answer from before a key was retired.
-  const { status, body } = await ask(http, url, { method: 'GET', headers: { 'cache-control': 'no-cache' } });
+  const headers = { 'cache-control': 'no-cache' };
+  const { status, body } = await ask(http, url, { method: 'GET', headers }, stop);
   const { bundles, statements = [], sequence, detail } = body;
   if (status === 200 && isTexts(bundles) && isTexts(statements) && typeof sequence === 'number') {
     return { bundles, statements, sequence };
@@ -64,11 +65,12 @@ async function fetchPage(http: Http, url: string): ReturnType<FetchPage> {
   throw new Error(`it answered ${status}: ${cause}`);
 }
 
-async function ask(http: Http, url: string, request: Omit<HttpRequest, 'signal'>) {
+async function ask(http: Http, url: string, request: Omit<HttpRequest, 'signal'>, stop?: AbortSignal) {
   const timeout = new AbortController();
+  const signal = stop ? AbortSignal.any([timeout.signal, stop]) : timeout.signal;
   const cancel = afterMs(TRY_MS, () => timeout.abort(), true);
   try {
-    const response = await http.send(url, { ...request, signal: timeout.signal });
+    const response = await http.send(url, { ...request, signal });
     return { status: response.status, body: (await readJson(response)) ?? {} };
   } finally {
     cancel();

@@ -2,8 +2,8 @@
 // only a caller that waits for a fetch keeps the process running.
 //
 // Invariant: after the start or a freeze, the trust may be of any age. The follower is then *behind* until a fetch that
-// began afterwards gets an answer, or until the cluster counts as down. One failed fetch does not show that, because
-// the network may wake later than the process.
+// began afterwards gets answers from a majority of the nodes, or until the cluster counts as down. One failed fetch does
+// not show that, because the network may wake later than the process.
 
 import { after, nowMs, pause, wallMs } from '../clock.js';
 
@@ -30,12 +30,13 @@ class CatchUp {
   /** When the cluster counts as down. */
   readonly outageMs = nowMs() + OUTAGE_AFTER_MS;
   hasBegun = false;
-  /** Whether a fetch has tried every node in vain. Until then there is no outage. */
+  /** Whether a fetch has tried every node without reaching a majority. Until then there is no outage. */
   hasFailed = false;
 }
 
 export class Schedule {
   readonly #fetch: Fetch;
+  readonly #hasBundle: () => boolean;
   #running: Promise<void> | undefined;
   /** Present while the follower is behind. */
   #catchUp: CatchUp | undefined = new CatchUp();
@@ -46,15 +47,18 @@ export class Schedule {
   #isStopped = false;
 
   /** The first fetch begins after the caller's constructor has finished. */
-  constructor(fetch: Fetch) {
+  constructor(fetch: Fetch, hasBundle: () => boolean) {
     this.#fetch = fetch;
+    this.#hasBundle = hasBundle;
     this.#stepAfter(0, () => void this.#begin(false));
   }
 
-  /** Waits while the follower is behind. Resolves to false if it still is. */
+  /** Waits while the follower is behind. Resolves to false if it still is, and its bundle must not be used. */
   async caughtUp(): Promise<boolean> {
     const deadlineMs = this.#behind()?.outageMs ?? 0;
     for (let catchUp = this.#catchUp; catchUp; catchUp = this.#behind()) {
+      // Without a bundle, the caller is refused anyway. The catch-up goes on, as the first bundle may be a minority's.
+      if (catchUp.hasFailed && !this.#hasBundle()) return true;
       const leftMs = deadlineMs - nowMs();
       if (!catchUp.hasBegun) void this.#begin(false);
       if (leftMs <= 0 || this.#isStopped) return !this.#behind();

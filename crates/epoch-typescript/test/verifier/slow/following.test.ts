@@ -29,8 +29,10 @@ const NEXT_ROOT = 101;
 
 /** Serves `bundles`, one on each page. Without bundles, it answers as a proxy does whose node is down. */
 async function standIn(t: TestContext, ...bundles: string[]) {
-  const node = { bundles, statements: [] as string[], requests: 0, endpoint: '', isFrozen: false };
-  /** Answers a challenge. Without it, the node has no such route, like one of an older version. */
+  /** No page is sent before this has settled. */
+  const ready: Promise<unknown> = Promise.resolve();
+  const node = { bundles, statements: [] as string[], requests: 0, open: 0, endpoint: '', isFrozen: false, ready };
+  /** Answers a challenge. Without it, the node has no such route, like one of version 0.2.0. */
   const prover = { prove: undefined as ((challenge: string) => string) | undefined, challenges: [] as string[] };
   const hooks: (() => void)[] = [];
   const numberOf = (text = '') => Number(jwtPart(text, 1).sequence);
@@ -44,11 +46,13 @@ async function standIn(t: TestContext, ...bundles: string[]) {
       return;
     }
     node.requests++;
+    node.open++;
+    response.on('close', () => node.open--);
     const page = node.bundles.filter((text) => numberOf(text) > Number(url.split('=')[1])).slice(0, 1);
     const body = { bundles: page, statements: node.statements, sequence: numberOf(node.bundles.at(-1)) };
     hooks.shift()?.();
     if (node.bundles.length === 0) response.writeHead(502).end();
-    else if (!node.isFrozen) response.end(JSON.stringify(body));
+    else if (!node.isFrozen) void node.ready.then(() => response.end(JSON.stringify(body)));
   });
   await once(server.listen(0, '127.0.0.1'), 'listening');
   t.after(() => server.close().closeAllConnections());
@@ -87,6 +91,33 @@ describe('a verifier', { concurrency: true }, () => {
     const current = () => standIn(t, bundle({}), bundle({ sequence: 2, key: 2 }));
     const status = following(t, [await standIn(t, bundle({})), await current(), await current()]);
     assert.equal(await status(token(1)), 401);
+  });
+
+  test('does not take the answer of a minority for current, even if it is the first bundle', async (t) => {
+    const first = bundle({});
+    for (const atStart of [[first], []]) {
+      const [lagging, waking, down] = [await standIn(t, ...atStart), await standIn(t), await standIn(t)];
+      const status = following(t, [lagging, waking, down]);
+      if (atStart.length === 0) assert.equal(await status(token(1)), 503);
+      const { requests } = Object.assign(lagging, { bundles: [first] });
+      await until(() => lagging.requests > requests + 1);
+      const verdict = status(token(1));
+      await until(() => lagging.requests > requests + 2);
+      waking.bundles = [first, bundle({ sequence: 2, key: 2 })];
+      assert.equal(await verdict, 401);
+    }
+  });
+
+  test('asks all nodes at once after its start, and counts one that a faster node has overtaken', async (t) => {
+    const first = bundle({});
+    const silent = Object.assign(await standIn(t, first), { isFrozen: true });
+    const [current, lagging] = [await standIn(t, first, bundle({ sequence: 2, key: 2 })), await standIn(t, first)];
+    // The lagging node answers last, and only while the request to the silent node is open.
+    lagging.ready = until(() => current.requests >= 2 && silent.open > 0);
+    assert.equal(await following(t, [lagging, silent, current])(token(2)), 200);
+    await lagging.ready;
+    assert.equal(warningsWith(`${lagging.endpoint} are refused`), 0);
+    assert.equal(silent.requests, 1);
   });
 
   test('fetches at once for an unknown key, and not again for each made-up one', async (t) => {
