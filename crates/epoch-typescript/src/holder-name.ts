@@ -3,7 +3,7 @@
 import { hostname } from 'node:os';
 import process from 'node:process';
 import type { Cluster } from './cluster.js';
-import { EpochError, Unavailable } from './errors.js';
+import { EpochError } from './errors.js';
 
 /**
  * A cluster with permissions accepts only holder names that begin with the caller's principal. The default
@@ -40,14 +40,8 @@ export class HolderName {
   }
 
   async #ask(): Promise<string> {
-    try {
-      const request = { method: 'GET', path: '/v1/whoami' } as const;
-      const { body } = await this.cluster.call<{ principal?: string; open?: boolean }>(request);
-      return body.principal && !body.open ? `${body.principal}/${this.#plain}` : this.#plain;
-    } catch (error) {
-      if (error instanceof Unavailable) throw error;
-      // The node may lack `/v1/whoami`. If the refusal has another cause, opening the session will report it.
-      return this.#plain;
-    }
+    const request = { method: 'GET', path: '/v1/whoami' } as const;
+    const { body } = await this.cluster.call<{ principal?: string; open?: boolean }>(request);
+    return body.principal && !body.open ? `${body.principal}/${this.#plain}` : this.#plain;
   }
 }

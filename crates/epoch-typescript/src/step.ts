@@ -133,6 +133,7 @@ export function refusalOf(step: Step, error: unknown): unknown {
   const { reason, detail } = error;
   if (reason === 'ATTEMPT_REPLACED') return stepReplaced(step, detail.attempt);
   if (reason === 'NOT_FOUND') {
+    // A node of version 0.2.0 lacks the route.
     const message = 'a node is too old for steps; upgrade the nodes, and run `epochctl version raise --to 6`';
     return new EpochError(message, { reason: 'UNIMPLEMENTED' });
   }

@@ -5,9 +5,7 @@
 // seldom moves.
 
 import { after, nowMs, pause } from '../clock.js';
-import { lacksRoute } from '../transport/try.js';
 import { TRY_MS } from '../transport/call.js';
-import { Fallback } from '../transport/fallback.js';
 import { Gate } from '../transport/gate.js';
 import { BODY_LENGTH_MAX, type HttpResponse, readJson } from '../transport/http.js';
 import type { Call, Pool } from '../transport/pool.js';
@@ -25,7 +23,7 @@ const AGE_MS_MIN = 50;
 const AGE_MS_MAX = 75;
 const PAUSE_MS_MIN = 50;
 const PAUSE_MS_MAX = 2000;
-/** The longest pause before reconnecting to a node that lacks the stream's route, or is at its limit of streams. */
+/** The longest pause before reconnecting to a node that is at its limit of streams. */
 const REFUSED_PAUSE_MS_MAX = 30_000;
 
 export interface Notice {
@@ -51,7 +49,7 @@ interface Stream {
 interface Connection {
   /** The sessions of this connection's stream, and of the smaller streams that it absorbs. */
   ids: string[];
-  ending: 'no answer' | 'no route' | 'at its limit' | 'refused' | 'served';
+  ending: 'failed' | 'at its limit' | 'served';
 }
 
 export class LossStreams {
@@ -62,7 +60,6 @@ export class LossStreams {
   readonly #streams = new Set<Stream>();
   readonly #streamOf = new Map<string, Stream>();
   readonly #opening = new Gate(OPENING_MAX);
-  readonly #singles = new Fallback();
   #hasTimer = false;
 
   constructor(
@@ -107,11 +104,10 @@ export class LossStreams {
   }
 
   #start(ids: string[]): void {
-    const size = this.#singles.isActive ? 1 : SESSIONS_MAX;
-    for (let at = 0; at < ids.length; at += size) {
+    for (let at = 0; at < ids.length; at += SESSIONS_MAX) {
       const stream = { ids: new Set<string>(), emptied: new AbortController() };
       this.#streams.add(stream);
-      for (const id of ids.slice(at, at + size)) this.#move(id, stream);
+      for (const id of ids.slice(at, at + SESSIONS_MAX)) this.#move(id, stream);
       void this.#follow(stream);
     }
   }
@@ -131,23 +127,16 @@ export class LossStreams {
     const { signal } = stream.emptied;
     let pauseMs = PAUSE_MS_MIN;
     for (let origin = this.pool.preferred; !signal.aborted; origin = this.pool.next(origin)) {
-      const { ids, ending } = await this.#connect(stream, origin);
-      // If the batched route stays unanswered, a proxy may be dropping that route only.
-      const isSwallowed = ending === 'no answer' && pauseMs === PAUSE_MS_MAX && stream.ids.size > 0;
-      if (ids.length > 1 && (ending === 'no route' || isSwallowed)) {
-        this.#singles.activate();
-        this.#start([...stream.ids]);
-        return;
-      }
+      const { ending } = await this.#connect(stream, origin);
       if (ending === 'served') pauseMs = PAUSE_MS_MIN;
-      else if (ending === 'no answer' || ending === 'refused') pauseMs = Math.min(pauseMs * 1.5, PAUSE_MS_MAX);
+      else if (ending === 'failed') pauseMs = Math.min(pauseMs * 1.5, PAUSE_MS_MAX);
       else pauseMs = Math.min(pauseMs * 8, REFUSED_PAUSE_MS_MAX);
       await pause(pauseMs * (1 + Math.random()), { signal, isBackground: true });
     }
   }
 
   async #connect(stream: Stream, origin: string): Promise<Connection> {
-    const connection: Connection = { ids: [], ending: 'no answer' };
+    const connection: Connection = { ids: [], ending: 'failed' };
     const open = new AbortController();
     const stop = () => open.abort();
     stream.emptied.signal.addEventListener('abort', stop);
@@ -175,7 +164,6 @@ export class LossStreams {
           this.#notify(notice.session_id ?? '', notice);
           if (open.signal.aborted) return;
           if (connection.ending !== 'served') this.#subscribed(stream, connection);
-          else if (connection.ids.length === 1 && this.#mayJoinAnother(stream)) stop();
         }
       });
     } catch {
@@ -190,7 +178,6 @@ export class LossStreams {
 
   #withSmallerStreams(stream: Stream): string[] {
     const ids = [...stream.ids];
-    if (this.#singles.isActive) return ids;
     for (const other of [...this.#streams].sort((one, two) => one.ids.size - two.ids.size)) {
       if (other.ids.size > Math.min(ids.length, SESSIONS_MAX - ids.length)) break;
       if (other !== stream) ids.push(...other.ids);
@@ -211,21 +198,10 @@ export class LossStreams {
     }
   }
 
-  /**
-   * Whether a stream with one session should reconnect in order to merge with another such stream. That becomes
-   * possible after a cluster upgrade, for example.
-   */
-  #mayJoinAnother(stream: Stream): boolean {
-    return !this.#singles.isActive && [...this.#streams].some((other) => other !== stream && other.ids.size === 1);
-  }
-
   async #refused([id = '', ...others]: string[], response: HttpResponse): Promise<Connection['ending']> {
     const { reason } = ((await readJson(response)) ?? {}) as Notice;
     if (others.length === 0) this.#notify(id, { reason });
-    if (response.status === 429) return 'at its limit';
-    if (response.status === 404) return 'no route';
-    if (reason !== undefined) return 'refused';
-    return others.length > 0 && lacksRoute(response.status) ? 'no route' : 'no answer';
+    return response.status === 429 ? 'at its limit' : 'failed';
   }
 }
 

@@ -6,10 +6,8 @@ import type { Fetch } from '../options.js';
 import { isToken, reread } from './files.js';
 import { type Http, type HttpResponse, IDLE_MS, overFetch, readJson, Sockets } from './http.js';
 import { mayCarryToken, parseOrigin, type Route } from './route.js';
-import { reserveStream } from './streams.js';
 
 const CLUSTER_HEADER = 'epochd-cluster';
-const LOSSES_PATH = /^[^?]*\/losses$/;
 /** The time-out for probing the leader's advertised address, and the pause before that address is probed again. */
 const HINT_TIMEOUT_MS = 1000;
 const HINT_RETRY_MS = 5000;
@@ -18,8 +16,6 @@ export interface Call {
   method: 'GET' | 'POST' | 'PUT' | 'DELETE';
   path: string;
   body?: object;
-  /** Set if the caller has a fallback. The call is then not retried when a proxy refuses it. */
-  isOptional?: boolean;
   /** Counts the tries that were sent and not refused. Each of them may have taken effect. */
   doubts?: { count: number };
 }
@@ -56,7 +52,6 @@ export class Pool {
    * token is not sent to another cluster.
    */
   async send(origin: string, { method, path, body, doubts }: Call, signal: AbortSignal): Promise<HttpResponse> {
-    if (LOSSES_PATH.test(path)) reserveStream(signal);
     if (!this.#isKnown(origin)) await this.#greet(origin, signal);
     const { home, token } = this.route;
     const headers: Record<string, string> = {};

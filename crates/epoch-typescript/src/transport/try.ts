@@ -31,7 +31,7 @@ export async function tryOnce<T>(pool: Pool, origin: string, call: Call, signal:
     const { status } = response;
     const body = await readJson(response);
     if (status === 200 && body) return { body: body as T, sentMs };
-    if (typeof body?.reason !== 'string') return withoutReason(origin, status, call);
+    if (typeof body?.reason !== 'string') return withoutReason(origin, status);
     const { reason, detail, field, scope, epoch, highest, forgotten } = body;
     const message = pool.withoutSecrets(String(detail));
     if (TRANSIENT.includes(reason) || (status === 503 && reason !== 'CLOCK_POISONED')) {
@@ -47,14 +47,8 @@ export async function tryOnce<T>(pool: Pool, origin: string, call: Call, signal:
   }
 }
 
-/** Whether a proxy that answers with `status` would refuse the same request again. */
-export function lacksRoute(status: number): boolean {
-  return status === 501 || (status < 500 && status !== 408 && status !== 429);
-}
-
-function withoutReason(origin: string, status: number, { isOptional }: Call): Outcome<never> {
+function withoutReason(origin: string, status: number): Outcome<never> {
   const cause = `a proxy or web server answered ${status}`;
-  if (isOptional && lacksRoute(status)) return { refusal: fromDetail({ reason: 'NOT_FOUND', message: cause }) };
   if (status !== 401 && status !== 403) return { cause };
   const reason = status === 401 ? 'UNAUTHENTICATED' : 'PERMISSION_DENIED';
   return { refusal: fromDetail({ reason, message: `${origin}: ${cause}; check the credentials that it needs` }) };

@@ -85,36 +85,12 @@ describe('grants of one client', { concurrency: true }, () => {
     await client.close();
   });
 
-  for (const action of ['older node', 403, 404, 503, 'hang'] as const) {
-    test(`are kept one by one if the routes for many give: ${action}`, async (t) => {
-      const { proxy, behind } = await proxied(t, { ttl: '8s' });
-      if (action === 'older node') proxy.isOlder = true;
-      else proxy.rule = (path) => (/^\/v1\/(keepalives|losses)$/.test(path) ? action : 'pass');
-      const grants = await take(behind, `singly ${action}`, 3);
-      await until(() => proxy.count('/keepalives'));
-      const before = proxy.count('/keepalive');
-      await until(() => proxy.count('/keepalive') >= before + 2 * grants.length);
-      await Promise.all(grants.map((g) => g.putRecord('the cluster agrees')));
-      if (action !== 503 && action !== 'hang') {
-        await until(() => proxy.streams.length === grants.length);
-        assert.ok(proxy.count('/keepalives') <= 2);
-      }
-      await learnsOfRevoke(grants[0]);
-      await behind.close();
-    });
-  }
-
-  test('come together again after an upgrade', { skip: !IS_LONG }, async (t) => {
-    const { proxy, behind } = await proxied(t, { ttl: '10s' });
-    proxy.isOlder = true;
-    const grants = await take(behind, 'upgraded', 5);
-    await until(() => proxy.streams.length === grants.length && proxy.count('/keepalive') > 4 * grants.length);
-    proxy.isOlder = false;
-    const refused = proxy.count('/keepalives');
-    await until(() => proxy.count('/keepalives') > refused);
-    await until(() => proxy.streams.length === 1);
-    await learnsOfRevoke(grants.pop());
-    assert.ok(grants.every((g) => !g.lost));
+  test('are lost, with the cause, if their shared keepalives are denied', async (t) => {
+    const { proxy, behind } = await proxied(t, { ttl: '4s' });
+    const grants = await take(behind, 'denied', 3);
+    await until(() => proxy.count('/keepalives'));
+    proxy.rule = (path) => (path.includes('/keepalive') ? 403 : 'pass');
+    for (const g of grants) assert.match((await lossOf(g)).message, /keepalives were denied/);
     await behind.close();
   });
 });

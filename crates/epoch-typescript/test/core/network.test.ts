@@ -62,19 +62,21 @@ describe('a client', { concurrency: true }, () => {
 
   test('keeps a grant when a load balancer picks a frozen node for it four times in a row', async (t) => {
     const { proxy, behind } = await proxied(t, { ttl: '10s' });
-    // Act as a node without batched keepalives, so that each grant sends its own.
-    proxy.isOlder = true;
     const g = await behind.grant('unlucky');
     await until(() => proxy.count('/keepalive'));
-    const unlucky = proxy.requests.splice(0).find(({ url }) => url?.endsWith('/keepalive'))?.url ?? '';
-    proxy.rule = (path) => (path === unlucky && proxy.count(path) <= 4 ? 'hang' : 'pass');
+    const alone = proxy.requests.splice(0).find(({ url }) => url?.endsWith('/keepalive'))?.url ?? '';
+    // The grant's keepalive may share its request with the other grant's.
+    const isUnlucky = (path: string) => path === alone || path === '/v1/keepalives';
+    const unluckyCount = () => proxy.count(alone) + proxy.count('/keepalives');
+    const totalCount = () => proxy.count('/keepalive') + proxy.count('/keepalives');
+    proxy.rule = (path) => (isUnlucky(path) && unluckyCount() <= 4 ? 'hang' : 'pass');
     // The keepalives of other grants are answered all the while.
     await until(async () => {
       await behind.withGrant('lucky', () => {
-        const count = proxy.count('/keepalive');
-        return until(() => proxy.count('/keepalive') > count);
+        const count = totalCount();
+        return until(() => totalCount() > count);
       });
-      return g.lost || proxy.count(unlucky) > 4;
+      return g.lost || unluckyCount() > 4;
     });
     assert.equal(g.lost, false);
     await behind.close();
@@ -100,19 +102,6 @@ describe('a client', { concurrency: true }, () => {
       assert.ok(tries.filter(({ socket }) => dead.has(socket)).length <= 1);
     });
   }
-
-  test('holds more grants than it may open files', { skip: !IS_LONG || process.platform !== 'linux' }, async (t) => {
-    // Each grant needs its own connection only if the node lacks the batched routes.
-    const { proxy } = await proxied(t);
-    proxy.isOlder = true;
-    const source = `
-      const client = (await import('${import.meta.resolve('epochd')}')).connect({ ttl: '10m' });
-      for (let count = 0; count < 300; count++) await client.grant('files/' + count);
-      for (let count = 0; count < 20; count++) (await import('node:fs')).openSync('/dev/null');`;
-    const args = ['--nofile=256', process.execPath, '--input-type=module', '--eval', source];
-    const { stderr } = await run('prlimit', args, { env: { PATH: process.env.PATH, EPOCHCTL_ENDPOINTS: proxy.endpoint } });
-    assert.equal(stderr.match(/only 256 files, so grants beyond 64/g)?.length, 1);
-  });
 
   test('over TLS', async (t) => {
     const secure = await Nodes.start(1, ['--dev-certs']);
@@ -179,11 +168,11 @@ describe('a client', { concurrency: true }, () => {
     await g.release();
   });
 
-  test('learns of a revoke from a node without the stream', async (t) => {
+  test('learns of a revoke behind a proxy that refuses the stream', async (t) => {
     const { proxy, behind } = await proxied(t, { ttl: '10s' });
     proxy.rule = (path) => (path.endsWith('/losses') ? 404 : 'pass');
-    const g = await behind.grant('older');
-    await nodes.epochctl('revoke', 'older');
+    const g = await behind.grant('streamless');
+    await nodes.epochctl('revoke', 'streamless');
     assert.equal((await lossOf(g)).reason, 'EPOCH_SUPERSEDED');
     await g.release();
   });

@@ -165,8 +165,8 @@ test('a step that names no barriers is not detached or resumed, and a missing po
 });
 
 test('a node without steps is named as too old', async () => {
-  const older: Fetch = (url, init) => fetch(url.replace('/v1/resume', '/v1/no-resume'), init);
-  const resumed = connect({ endpoints, fetch: older, barriers: [] }).resume((await detached()).handle, FIRST);
+  const withoutSteps: Fetch = (url, init) => fetch(url.replace('/v1/resume', '/v1/no-resume'), init);
+  const resumed = connect({ endpoints, fetch: withoutSteps, barriers: [] }).resume((await detached()).handle, FIRST);
   await assert.rejects(resumed, { reason: 'UNIMPLEMENTED', message: /upgrade the nodes/ });
 });
 

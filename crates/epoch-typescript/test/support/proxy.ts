@@ -10,8 +10,6 @@ type Action = 'pass' | 'hang' | 'lose answer' | number;
 
 export class Proxy {
   endpoint = '';
-  /** If true, the proxy acts as a node that lacks the batched routes. */
-  isOlder = false;
   rule: (path: string) => Action = () => 'pass';
   /** The address that replaces the leader's address in responses, so that clients do not bypass the proxy. */
   leader = '';
@@ -56,8 +54,7 @@ export class Proxy {
   }
 
   #forward({ url = '', method, headers }: IncomingMessage, body: Buffer, outgoing: ServerResponse, action: Action) {
-    const path = this.isOlder ? url.replace(/^\/v1\/(keepalives|losses)$/, '/v1/no-$1') : url;
-    const onward = request(`http://${this.target}${path}`, { method, headers, agent: false }, (answer) => {
+    const onward = request(`http://${this.target}${url}`, { method, headers, agent: false }, (answer) => {
       outgoing.writeHead(answer.statusCode ?? 0, { ...answer.headers, 'epochd-leader': this.leader });
       if (action === 'pass') setTimeout(() => answer.pipe(outgoing), this.delayMs);
       else outgoing.destroy();
