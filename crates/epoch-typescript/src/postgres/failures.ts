@@ -1,6 +1,6 @@
 // Classifies the errors of all supported drivers.
 
-import { type Detail, fromDetail, NotReady } from '../errors.js';
+import { type Detail, type EpochError, fromDetail, NotReady, upgradeStep } from '../errors.js';
 import { hasProperty } from '../values.js';
 
 type Fields = Record<string, unknown>;
@@ -18,6 +18,8 @@ const DISCONNECT_MESSAGES = [
 ];
 /** How many nested causes are examined. The limit is needed because causes can form a loop. */
 const CAUSES_MAX = 8;
+const NEEDS_VERSION =
+  `this package needs the guard of epochd 0.2.0 or later ${upgradeStep('Stop a cluster older than 0.2.0')}`;
 
 export function sqlState(error: unknown): string {
   const { code } = Object(error) as Fields;
@@ -49,14 +51,19 @@ export function isRolledBack(error: unknown): boolean {
 export function translated(error: unknown, schema: string): unknown {
   const state = sqlState(error);
   const { detail } = Object(error) as Fields;
-  if (state.startsWith('ZE') && typeof detail === 'string') return fromDetail(JSON.parse(detail) as Detail);
-  const missing = `the guard is not installed in schema ${schema}; run \`epochctl guard install\``;
+  if (state.startsWith('ZE') && typeof detail === 'string') return refusalOf(JSON.parse(detail) as Detail);
+  const install = 'run `epochctl guard install`';
   const message = {
-    '3F000': `${missing}, or give connect() the guardSchema that it has`,
-    '42883': `${missing}, which also upgrades it`,
+    '3F000': `the guard is not installed in schema ${schema}; ${install}, or give connect() the guardSchema that it has`,
+    '42883': `the guard in schema ${schema} is missing or outdated; ${install}; ${NEEDS_VERSION}`,
     '42501': 'this role may not use the guard; allow it with `epochctl guard install --writer`',
   }[state];
   return message ? new NotReady(message, { reason: 'NOT_READY' }, { cause: error }) : error;
+}
+
+function refusalOf(detail: Detail): EpochError {
+  if (detail.check !== 'version') return fromDetail(detail);
+  return fromDetail({ ...detail, next_step: `${String(detail.next_step)}; ${NEEDS_VERSION}` });
 }
 
 /** Removes the certificate from `error` in place, because postgres.js throws the same object again at the commit. */

@@ -13,8 +13,8 @@ import { DATABASE, learnPlace } from './places.js';
 import type { Admission } from './types.js';
 import { dropDerivedPayload, type Write } from './write.js';
 
-/** The guard's schema version that these calls need. Functions of later versions are used only if installed. */
-const VERSION = 6;
+/** The guard's schema version that these calls need. It is that of epochd 0.2.0. */
+const VERSION = 21;
 /**
  * The most remedies that one call to the guard may try: one import of trust bundles, one fresh certificate, and
  * three answers to challenges. Several answers are allowed because a challenge can change before it is answered.
@@ -44,24 +44,21 @@ interface Call {
   values: Values;
 }
 
-/** Records which optional functions the guard has. They were added in schema versions after `VERSION`. */
-interface Installed {
-  hasChallenges: boolean;
-  hasIsVerified: boolean;
-}
-
-/** For each pool or connection, the schemas whose guard has `admit_at_once`. */
-const schemasAtOnce = new WeakMap<object, Set<string>>();
+/**
+ * For each pool or connection, the schemas whose guard has answered a call. Only those get an `_at_once` call, which
+ * would fail with the certificate as its parameter if the guard were missing or closed to the role.
+ */
+const readySchemas = new WeakMap<object, Set<string>>();
 /** The grants that have already called a guard. */
 const presented = new WeakSet<Lease>();
 
 /**
- * Returns the query that admits the write of a batch, or undefined if the function or a barrier is not known to be
+ * Returns the query that admits the write of a batch, or undefined if the guard or a barrier is not known to be
  * there. The query never waits long. It gives the revision as text, and fails on a replay or if it needs anything more.
  */
 export function admissionAtOnce(lease: Lease, route: object, write: Write): Batch['admission'] | undefined {
   const schema = `"${lease.guardSchema}"`;
-  if (!schemasAtOnce.get(route)?.has(schema)) return undefined;
+  if (!readySchemas.get(route)?.has(schema)) return undefined;
   if (write.needsBarrier && !hasBarrier(lease, route)) return undefined;
   const { rest, values } = admitCall(write);
   const sql = `SELECT coalesce(
@@ -118,7 +115,7 @@ export class Guard {
   readonly #query: Query;
   readonly #circumstances: Circumstances;
   readonly #schema: string;
-  readonly #schemasAtOnce: Set<string>;
+  readonly #readySchemas: Set<string>;
   readonly #courier: Courier;
   #certificate: string;
   #epoch: number;
@@ -126,6 +123,7 @@ export class Guard {
   #chain: string | undefined;
   /** The trust bundles that the courier has imported in the open transaction. */
   #delivered: string | undefined;
+  #isCertificateSet = false;
   #hasRenewed = false;
   /** This database's refusal. It can differ from the lease's loss, which another guard may have caused. */
   #refusal: Refused | undefined;
@@ -137,8 +135,7 @@ export class Guard {
     this.#query = query;
     this.#circumstances = circumstances;
     this.#schema = `"${lease.guardSchema}"`;
-    this.#schemasAtOnce = schemasAtOnce.get(circumstances.route) ?? new Set();
-    schemasAtOnce.set(circumstances.route, this.#schemasAtOnce);
+    this.#readySchemas = readySchemas.getOrInsertComputed(circumstances.route, () => new Set());
     this.#courier = new Courier(circumstances.route, lease.guardSchema);
     this.#certificate = lease.certificate();
     this.#epoch = lease.epoch;
@@ -201,6 +198,7 @@ export class Guard {
     } catch (error) {
       throw error instanceof EpochError && !(error instanceof EndedEarly) ? await this.#failed(write, error) : error;
     }
+    this.#readySchemas.add(this.#schema);
     const loss = this.#lease.loss();
     if (loss) throw loss;
     return row;
@@ -208,8 +206,8 @@ export class Guard {
 
   /** Mends the cause of `error` if it can, or else tells the lease of a loss. Returns the error to throw. */
   async #failed(write: Write, error: EpochError): Promise<EpochError> {
-    // Forget that this guard has `admit_at_once`: after a restore, the database may have an older version of the guard.
-    if (error instanceof NotReady) this.#schemasAtOnce.delete(this.#schema);
+    // A restore of the database may have removed the guard, or the role's privileges.
+    if (error instanceof NotReady) this.#readySchemas.delete(this.#schema);
     if (this.#refusal) Object.assign(this.#refusal, { intent: write.intent, payload: write.payload });
     if (error.reason === 'EPOCH_SUPERSEDED' && (await this.#follow())) return this.#mended(error);
     if (error instanceof GrantLost) {
@@ -245,17 +243,17 @@ export class Guard {
     const isFirst = !presented.has(this.#lease);
     presented.add(this.#lease);
     const mayLackBarrier = needsBarrier && !hasBarrier(this.#lease, this.#circumstances.route);
-    const isKnown = isFirst && !mayLackBarrier && this.#schemasAtOnce.has(this.#schema);
-    let installed = isKnown ? undefined : await this.#setCertificate();
+    const isAtOnce = isFirst && this.#readySchemas.has(this.#schema);
+    if (!isAtOnce || mayLackBarrier) await this.#setCertificate();
     if (mayLackBarrier) await this.#requireBarrier();
-    if (await this.#deliverBundles()) installed = await this.#setCertificate();
-    if (isFirst && this.#schemasAtOnce.has(this.#schema)) {
-      const row = await this.#callAtOnce(scope, call, installed !== undefined);
+    if (await this.#deliverBundles()) await this.#setCertificate();
+    if (isAtOnce) {
+      const row = await this.#callAtOnce(scope, call);
       if (row) return row;
+      if (!this.#isCertificateSet) await this.#setCertificate();
     }
-    installed ??= await this.#setCertificate();
     const text = `${call.name}(${CERTIFICATE}, $1::text${call.rest})`;
-    return this.#whenReady(scope, installed, (ready) => this.#call(call.columns, text, [scope, ...call.values], ready));
+    return this.#whenReady(scope, (ready) => this.#call(call.columns, text, [scope, ...call.values], ready));
   }
 
   /**
@@ -306,9 +304,9 @@ export class Guard {
    * Makes a grant's first call in a single statement. Returns undefined if the call needs a remedy or must
    * wait for a lock, or if the guard would refuse it.
    */
-  async #callAtOnce(scope: string, call: Call, isSet: boolean): Promise<unknown[] | undefined> {
+  async #callAtOnce(scope: string, call: Call): Promise<unknown[] | undefined> {
     const values = [scope, ...call.values];
-    const certificate = isSet ? CERTIFICATE : `$${values.push(this.#certificate)}::text`;
+    const certificate = this.#isCertificateSet ? CERTIFICATE : `$${values.push(this.#certificate)}::text`;
     const text = `${call.name}_at_once(${certificate}, $1::text${call.rest})`;
     const row = await this.#call(`${IDENTITY}, ${call.columns}`, text, values, this.#isSameTransaction());
     if (row) this.#identify(row);
@@ -321,11 +319,10 @@ export class Guard {
    * remedy can still be tried, the statement has a condition: it calls the guard only if the guard knows the
    * certificate's key, has no challenge for the certificate, and is not ahead of a step that could follow.
    */
-  async #whenReady<T>(scope: string, installed: Installed, call: (condition: string) => Promise<T>): Promise<T> {
-    const { hasChallenges, hasIsVerified } = installed;
+  async #whenReady<T>(scope: string, call: (condition: string) => Promise<T>): Promise<T> {
     await this.#circumstances.beforeLock(this.identity);
-    const isVerified = hasIsVerified ? `${this.#schema}.is_verified(${CERTIFICATE}, $1::text)` : 'false';
-    const challenge = hasChallenges ? `${this.#schema}.challenge(${CERTIFICATE}, $1::text)` : 'NULL';
+    const isVerified = `${this.#schema}.is_verified(${CERTIFICATE}, $1::text)`;
+    const challenge = `${this.#schema}.challenge(${CERTIFICATE}, $1::text)`;
     const needsBundles = `${this.#schema}.needs_bundles(${CERTIFICATE})`;
     // The package repeats its own transactions after a refusal, so only the caller's need to look at the fence.
     const mayFollow = this.#lease.isStep && !this.#circumstances.isEmpty;
@@ -333,8 +330,7 @@ export class Guard {
       const isAhead = mayFollow ? this.#hasFence(this.#epoch + 1) : 'false';
       const row = await call(`(${isVerified} OR NOT ${needsBundles} AND ${challenge} IS NULL) AND NOT ${isAhead}`);
       if (row) return row;
-      const values = hasChallenges || mayFollow ? [scope] : [];
-      const needs = await this.#select(`${isAhead}, ${needsBundles}, ${challenge}`, '', values);
+      const needs = await this.#select(`${isAhead}, ${needsBundles}, ${challenge}`, '', [scope]);
       const [isBehind, ...others] = needs as [boolean, boolean, string | null];
       if (!(await (isBehind ? this.#follow() : this.#remedy(...others)))) break;
       await this.#setCertificate();
@@ -373,23 +369,12 @@ export class Guard {
     this.#chain = chain;
   }
 
-  /**
-   * Stores the certificate in the transaction. The same statement reads the transaction's identity, and which
-   * functions the guard has.
-   */
-  async #setCertificate(condition = this.#isSameTransaction()): Promise<Installed> {
-    const find = (signature: string) => `pg_catalog.to_regprocedure('${this.#schema}.${signature}')`;
-    const columns = `${IDENTITY}, ${find('challenge(text, text)')} IS NOT NULL,
-      ${find('is_verified(text, text)')} IS NOT NULL,
-      pg_catalog.has_function_privilege(${find('admit_at_once(text, text, text, bigint, bytea)')}, 'EXECUTE'),
-      ${SET_CERTIFICATE}`;
-    const row = await this.#select(columns, `WHERE ${condition}`, [this.#certificate]);
+  /** Stores the certificate in the transaction. The same statement reads the transaction's identity. */
+  async #setCertificate(condition = this.#isSameTransaction()): Promise<void> {
+    const row = await this.#select(`${IDENTITY}, ${SET_CERTIFICATE}`, `WHERE ${condition}`, [this.#certificate]);
     if (!row) throw new EndedEarly();
     this.#identify(row);
-    const [hasChallenges, hasIsVerified, hasAtOnce] = row.slice(2);
-    if (hasAtOnce === true) this.#schemasAtOnce.add(this.#schema);
-    else this.#schemasAtOnce.delete(this.#schema);
-    return { hasChallenges: hasChallenges === true, hasIsVerified: hasIsVerified === true };
+    this.#isCertificateSet = true;
   }
 
   /** Takes the identity from a row that begins with the columns of `IDENTITY`. */

@@ -17,8 +17,8 @@ import { admin, client, env, nodes, opened, pin, replacedGrant, server, subject,
 
 const ignore = () => undefined;
 
-/** Returns the script that installs the guard of an older version. */
-function olderGuard(version: number, schema: string): string {
+/** Returns the script that installs the guard of an earlier version. */
+function earlierGuard(version: number, schema: string): string {
   const sample = join(setting('EPOCHD_TEST_PACKAGE'), '../../tests/samples/guard-steps.sql.gz');
   const steps = gunzipSync(readFileSync(sample)).toString();
   const chosen = steps.split(/(?<=\nCOMMIT;\n)/).slice(0, version);
@@ -138,12 +138,12 @@ test('wrong arguments are named', async (t) => {
   );
 });
 
-test('a guard of step 6 in another schema says what it lacks, and is given its bundles', async (t) => {
+test('the guard of 0.2.0 in another schema says what it lacks, and is given its bundles', async (t) => {
   const db = await opened(t, 'pg');
   await using other = connect({ endpoints: nodes.endpoints, guardSchema: 'order', barriers: [] });
   await using g = await other.grant(subject().scope);
   await assert.rejects(g.advance(db.root), { name: 'NotReady', message: /not installed in schema order/ });
-  await admin(olderGuard(6, '"order"'));
+  await admin(earlierGuard(21, '"order"'));
   await assert.rejects(g.advance(db.root), { name: 'NotReady', message: /--writer/ });
   await admin(`SELECT "order".allow('app'), "order".pin($1)`, pin);
   // The import of trust bundles is committed before the caller's work, so that it blocks no other writer.
@@ -151,14 +151,29 @@ test('a guard of step 6 in another schema says what it lacks, and is given its b
   assert.deepEqual(await g.transaction(db.root, keys), [true]);
 });
 
-test("a grant's first call is one statement, and two in a guard of step 14", async (t) => {
+test('a guard from before 0.2.0 is refused, with the upgrade step', async (t) => {
+  const db = await opened(t, 'pg');
+  const refusal = { name: 'NotReady', message: /guard install.*upgrade step "Stop a cluster older than 0.2.0"/ };
+  for (const version of [6, 20]) {
+    const guardSchema = `version_${version}`;
+    await admin(earlierGuard(version, guardSchema));
+    await admin(`SELECT ${guardSchema}.allow('app'), ${guardSchema}.pin($1)`, pin);
+    await using other = connect({ endpoints: nodes.endpoints, guardSchema, barriers: [] });
+    await using g = await other.grant(subject().scope);
+    await assert.rejects(g.advance(db.root), refusal);
+    await assert.rejects(g.execute(db.root, 'SELECT'), refusal);
+    assert.deepEqual(await admin(`SELECT 1 FROM ${guardSchema}.fences`), []);
+  }
+});
+
+test("a grant's first call is one statement, also in the guard of 0.2.0", async (t) => {
   const db = new pg.Client(server.url());
   await db.connect();
   t.after(() => db.end());
   const query = t.mock.method(db, 'query');
-  for (const [schema, script, expected] of [
-    ['present', await nodes.epochctl('guard', 'sql', '--schema=present'), ['admit_at_once']],
-    ['released', olderGuard(14, 'released'), ['set_config', 'admit']],
+  for (const [schema, script] of [
+    ['present', await nodes.epochctl('guard', 'sql', '--schema=present')],
+    ['released', earlierGuard(21, 'released')],
   ] as const) {
     await admin(script);
     // Set `skew` to 0, because the guard challenges certificates from within `skew` of the server's start.
@@ -170,7 +185,7 @@ test("a grant's first call is one statement, and two in a guard of step 14", asy
     assert.equal(await job(), 1);
     const sent = query.mock.calls.map((call) => JSON.stringify(call.arguments[0]));
     const called = sent.flatMap((text) => /set_config|(?<=FROM \S+\.)(admit|advance|import)\w*/.exec(text)?.[0] ?? []);
-    assert.deepEqual(called, expected);
+    assert.deepEqual(called, ['admit_at_once']);
   }
 });
 
