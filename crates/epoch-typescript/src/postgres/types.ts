@@ -45,8 +45,7 @@ type With<Names extends string> = Record<Names, Method>;
  * With TypeORM, pass a transaction's entity manager or query runner. With Sequelize, pass
  * `{ sequelize, transaction }`.
  *
- * Make a Kysely instance with `kyselyDialect`. Passing a transaction of any other Kysely instance is
- * deprecated.
+ * A Kysely instance must be made with `kyselyDialect`.
  */
 export type Transaction =
   | With<'query' | 'escapeLiteral'>
@@ -63,7 +62,7 @@ export type Transaction =
  * A pool or a connection of pg or postgres.js, or a database of Kysely or Drizzle. A barrier and
  * `grant.execute` also accept an instance of Knex or Sequelize, or a data source of TypeORM.
  *
- * Make a Kysely instance with `kyselyDialect`. Passing any other Kysely instance is deprecated.
+ * A Kysely instance must be made with `kyselyDialect`.
  */
 export type Database = With<'query' | 'connect'> | With<'unsafe'> | With<'transaction'>;
 

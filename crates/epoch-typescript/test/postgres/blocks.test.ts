@@ -4,7 +4,6 @@ import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { inspect } from 'node:util';
-import v8 from 'node:v8';
 import { drizzle } from 'drizzle-orm/node-postgres';
 import { pgTable, text } from 'drizzle-orm/pg-core';
 import { kyselyDialect, type Transaction, UsageError } from 'epochd';
@@ -221,16 +220,21 @@ test("OpenTelemetry's SQL comments change nothing", LIMIT, async () => {
   const row = subject();
   await run(process.execPath, ['test/postgres/traced.js', row.id], { env });
   const stored = await row.stored();
-  assert.equal(stored.filter((body) => String(body).includes('traceparent')).length, 12);
+  assert.equal(stored.filter((body) => String(body).includes('traceparent')).length, 9);
 });
 
-test('only a Kysely instance without kyselyDialect makes the package hook promises', LIMIT, async (t) => {
-  const onInit = t.mock.method(v8.promiseHooks, 'onInit');
-  await using g = await client.grant(subject().scope);
-  await g.transaction((await opened(t, 'kysely/postgres3')).root, ignore);
-  assert.equal(onInit.mock.callCount(), 0);
-  await g.transaction((await opened(t, 'bare-kysely/postgres3')).root, ignore);
-  assert.equal(onInit.mock.callCount(), 1);
+test('a Kysely instance without kyselyDialect is refused, with the upgrade step', LIMIT, async (t) => {
+  const db = new Kysely({ dialect: new PostgresDialect({ pool: (await opened(t, 'pg')).root as pg.Pool }) });
+  const refusal = /UsageError.*without kyselyDialect.*upgrade step "Give Kysely our dialect"/;
+  const { scope } = subject();
+  await assert.rejects(client.grant(scope, { barriers: [db] }), refusal);
+  await using g = await client.grant(scope);
+  await assert.rejects(g.transaction(db, ignore), refusal);
+  await assert.rejects(g.execute(db, 'SELECT'), refusal);
+  await assert.rejects(
+    db.transaction().execute((tx) => g.admit(tx)),
+    refusal,
+  );
 });
 
 test('kyselyDialect refuses anything but a pool, and a dialect that is built on another pool', LIMIT, async (t) => {
@@ -247,9 +251,8 @@ test('kyselyDialect refuses anything but a pool, and a dialect that is built on 
 test('a driver with other private parts is refused, with the supported versions', LIMIT, async (t) => {
   await using g = await client.grant(subject().scope);
   const sql = { typed: ignore, unsafe: () => Promise.resolve([]) };
-  const kysely = { isTransaction: false, withoutPlugins: ignore, getExecutor: () => ({}) };
   const sessionless = Object.assign(drizzle((await opened(t, 'pg')).root as pg.Pool), { session: undefined });
-  for (const db of [sql, kysely, sessionless]) {
+  for (const db of [sql, sessionless]) {
     await assert.rejects(g.advance(db as never), /UsageError.*this version of.*use pg 8/);
   }
 });

@@ -32,7 +32,7 @@ const MOMENTS: Record<string, (db: Db, tx: Transaction) => unknown> = {
   },
 };
 
-const QUICK = ['postgres3', 'kysely/pg', 'kysely/postgres3', 'bare-kysely/pg', 'bare-kysely/postgres3'];
+const QUICK = ['postgres3', 'kysely/pg', 'kysely/postgres3'];
 
 for (const driver of IS_LONG ? [...DRIVERS, ...ORMS] : QUICK) {
   for (const [way, begin] of Object.entries(WAYS).slice(0, IS_LONG ? undefined : 1)) {

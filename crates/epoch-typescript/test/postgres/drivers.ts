@@ -6,8 +6,7 @@ import type { PgDatabase, PgQueryResultHKT } from 'drizzle-orm/pg-core';
 import type { Pool, PoolClient } from 'pg';
 import type { Sql, TransactionSql } from 'postgres';
 
-/** `bare-kysely` is a Kysely instance without `kyselyDialect`, which is deprecated. */
-export const DRIVERS = ['', 'kysely/', 'bare-kysely/', 'drizzle/'].flatMap((top) =>
+export const DRIVERS = ['', 'kysely/', 'drizzle/'].flatMap((top) =>
   ['pg', 'postgres', 'postgres3'].map((low) => top + low),
 );
 /** The ORMs, which `grant.transaction` does not support. */
@@ -29,8 +28,6 @@ export const logged: unknown[] = [];
 
 export async function open(driver: string, url: string): Promise<Db> {
   if (ORMS.includes(driver)) return (await import('./orms.js')).openOrm(driver, url);
-  const dialectOn = <P extends object>(pool: P, create: (pool: P) => Dialect) =>
-    driver.startsWith('bare-') ? create(pool) : kyselyDialect(pool, create);
   if (driver.endsWith('pg')) {
     const { default: pg } = await import('pg');
     const pool = new pg.Pool({ connectionString: url, max: 1 });
@@ -41,7 +38,7 @@ export async function open(driver: string, url: string): Promise<Db> {
     if (driver === 'pg') return overPg(pool);
     if (driver.includes('kysely')) {
       const { PostgresDialect } = await import('kysely');
-      const dialect = dialectOn(pool, (pool) => new PostgresDialect({ pool }));
+      const dialect = kyselyDialect(pool, (pool) => new PostgresDialect({ pool }));
       return overKysely(dialect, () => pool.end());
     }
     return overDrizzle((await import('drizzle-orm/node-postgres')).drizzle(pool, { logger }), () => pool.end());
@@ -53,7 +50,7 @@ export async function open(driver: string, url: string): Promise<Db> {
   if (driver.startsWith('drizzle'))
     return overDrizzle((await import('drizzle-orm/postgres-js')).drizzle(sql, { logger }), close);
   const { PostgresJSDialect } = await import('kysely-postgres-js');
-  const dialect = dialectOn(sql, (postgres) => new PostgresJSDialect({ postgres }));
+  const dialect = kyselyDialect(sql, (postgres) => new PostgresJSDialect({ postgres }));
   return overKysely(dialect, close);
 }
 

@@ -14,7 +14,7 @@ new PgInstrumentation({ addSqlCommenterCommentToQueries: true }).setTracerProvid
 createRequire(import.meta.url)('pg');
 
 const id = String(process.argv[2]);
-for (const driver of ['pg', 'kysely/pg', 'bare-kysely/pg', 'drizzle/pg']) {
+for (const driver of ['pg', 'kysely/pg', 'drizzle/pg']) {
   const db = await open(driver, setting('DATABASE_URL'));
   const write = (tx: unknown) => db.run(tx, `INSERT INTO report VALUES ('${id}', current_query())`);
   await connect().withGrant(`reports/${id}`, { wait: '1m', ttl: '2m', barriers: [db.root] }, async (g) => {

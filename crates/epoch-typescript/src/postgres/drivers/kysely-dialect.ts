@@ -4,12 +4,10 @@
 // introspector, which `db.introspection` returns, and its connections answer a placeholder query
 // by calling back into the package.
 
-import { UsageError } from '../../errors.js';
+import { upgradeStep, UsageError } from '../../errors.js';
 import { kindOf } from '../../values.js';
 import { viewOf } from '../../view.js';
 import { hasMethods, unsupported } from './driver.js';
-import { type KyselyAccess, type KyselyConnection, type KyselyQuery, rawQuery } from './kysely-connection.js';
-import type { WithAccess } from './kysely-connection.js';
 import { catchErrorEvents, type PgPool } from './pg.js';
 import { type Connection3, shield, type Statement3 } from './postgres-js-3.js';
 
@@ -24,6 +22,27 @@ export interface KyselyDialect {
 interface KyselyDriver {
   acquireConnection: (...values: unknown[]) => Promise<KyselyConnection>;
 }
+
+export interface KyselyQuery {
+  sql: string;
+  parameters: unknown[];
+}
+
+/** The methods of Kysely's `DatabaseConnection` that the package uses. */
+export interface KyselyConnection {
+  executeQuery: (query: KyselyQuery, ...rest: unknown[]) => Promise<{ rows: object[] }>;
+  streamQuery: (...values: unknown[]) => AsyncIterable<unknown>;
+}
+
+/** The guard's access to the connection of one Kysely transaction. */
+export interface KyselyAccess {
+  connection: KyselyConnection;
+  /** Runs a statement of the guard. Kysely's log does not see a statement that has parameters. */
+  execute(query: KyselyQuery): Promise<{ rows: object[]; numAffectedRows?: bigint }>;
+}
+
+/** Waits for its turn in a Kysely transaction's queue, and calls `use`. Later statements wait for `use`. */
+type WithAccess = <T>(use: (access: KyselyAccess) => Promise<T>) => Promise<T>;
 
 interface Placeholder extends KyselyQuery {
   [ON_ACCESS]?: (access: KyselyAccess) => Promise<unknown>;
@@ -79,13 +98,26 @@ export function kyselyDialect<P extends object, D extends KyselyDialect>(
   };
 }
 
-export function hasKyselyDialect(db: { introspection: object }): boolean {
+export function requireKyselyDialect(db: { introspection: object }): void {
+  if (hasKyselyDialect(db)) return;
+  throw new UsageError(
+    'this Kysely instance was made without kyselyDialect, so epochd cannot reach its connections; ' +
+      `give it the dialect ${EXAMPLE} ${upgradeStep('Give Kysely our dialect')}`,
+  );
+}
+
+function hasKyselyDialect(db: { introspection: object }): boolean {
   try {
     return MARK in db.introspection;
   } catch {
     // A third party's dialect may have no introspector.
     return false;
   }
+}
+
+/** Builds what Kysely's `CompiledQuery.raw` builds. Some dialects read the `query` node. */
+export function rawQuery(sql: string, parameters: unknown[] = []) {
+  return { sql, parameters, query: { kind: 'RawNode', sqlFragments: [sql], parameters: [] } };
 }
 
 export function isPlaceholder(query: KyselyQuery): boolean {

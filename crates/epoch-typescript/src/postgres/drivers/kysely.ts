@@ -2,9 +2,8 @@
 
 import { firstColumn, inTransactionAlready, replaceMethod } from './driver.js';
 import type { Driver, Observer } from './driver.js';
-import { type KyselyAccess, type KyselyConnection, rawQuery } from './kysely-connection.js';
-import { throughExecutor } from './kysely-deprecated.js';
-import { hasKyselyDialect, isPlaceholder, throughDialect } from './kysely-dialect.js';
+import { isPlaceholder, rawQuery, requireKyselyDialect, throughDialect } from './kysely-dialect.js';
+import type { KyselyAccess, KyselyConnection } from './kysely-dialect.js';
 import { type Loan, ORIGINAL } from './loan.js';
 
 export interface Kysely {
@@ -17,8 +16,8 @@ export interface Kysely {
 }
 
 export function kysely(db: Kysely): Driver {
-  // eslint-disable-next-line @typescript-eslint/no-deprecated -- Programs that pass such an instance must keep working.
-  const withAccess = hasKyselyDialect(db) ? throughDialect(db.withoutPlugins()) : throughExecutor(db);
+  requireKyselyDialect(db);
+  const withAccess = throughDialect(db.withoutPlugins());
   let used: KyselyAccess | undefined;
   return {
     isPool: !db.isTransaction,
@@ -44,7 +43,7 @@ export function kysely(db: Kysely): Driver {
       try {
         return await loan.during(() => block(handleOf(db, loan)));
       } finally {
-        // Wait until Kysely's queue is empty. Older versions of Kysely send ROLLBACK ahead of the
+        // Wait until Kysely's queue is empty. Some supported versions of Kysely send ROLLBACK ahead of the
         // queued statements, which would then run outside the transaction.
         await withAccess(() => Promise.resolve());
       }
