@@ -32,6 +32,7 @@
 // | LangGraph | `langgraph/` is the checkpointer. |
 // | Users' tests | `testing/` is the test cluster, which reaches into the package by `test-hooks.ts`. |
 // | Errors | Errors for reasons (`errors.ts`), and failures that no caller waits for (`warn.ts`). |
+// | Other libraries | `private-parts.ts` lists and checks every private part of a driver or an SDK that the package uses. |
 // | Helpers | `view.ts` makes an object that shares another's state. `signals.ts` works with abort signals. |
 
 export { currentAttempt, withAttempt } from './attempts/index.js';

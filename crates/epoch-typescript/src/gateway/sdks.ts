@@ -1,8 +1,7 @@
 // Handles the differences between MCP clients: the official SDK's versions 1 and 2, and Vercel's `@ai-sdk/mcp`.
-//
-// `request` and `transport` are public in the official SDK. In Vercel's they are private, so their shape is checked.
 
 import { UsageError } from '../errors.js';
+import { requirePart } from '../private-parts.js';
 import { viewOf } from '../view.js';
 import { announceReplays, type VercelTool } from './replays.js';
 import { membersOf } from './wire.js';
@@ -45,11 +44,11 @@ export interface SdkClient {
 
 export function isSdkClient(client: unknown): client is SdkClient {
   const members = membersOf(client);
-  const isKnown = 'getServerVersion' in members || isVercel(members);
-  return isKnown && 'transport' in members && typeof members.request === 'function';
+  return isVercel(members) || ('getServerVersion' in members && 'transport' in members && 'request' in members);
 }
 
 export function sdkOf(client: unknown): SdkClient {
+  if (isVercel(membersOf(client))) requirePart('vercelClient', client);
   if (isSdkClient(client)) return client;
   const wanted =
     'getClient' in membersOf(client)
@@ -71,8 +70,8 @@ export function requestOf(client: SdkClient): Send {
 export function methodsFor(send: Send, makeTools: SdkClient['toolsFromDefinitions']): object {
   if (!makeTools) return { request: send };
   return {
-    async request(call: { request?: Message; resultSchema: unknown; options: unknown }) {
-      if (!call.request?.method) throw new UsageError(`this version cannot be fenced; give ${SUPPORTED}`);
+    async request(call: { request: Message; resultSchema: unknown; options: unknown }) {
+      requirePart('vercelCall', call);
       return send(call.request, call.resultSchema, call.options);
     },
     toolsFromDefinitions(...args: unknown[]) {

@@ -1,21 +1,13 @@
 // Classifies the errors of all supported drivers.
 
 import { type Detail, type EpochError, fromDetail, NotReady, upgradeStep } from '../errors.js';
+import { DISCONNECT_MESSAGES } from '../private-parts.js';
 import { hasProperty } from '../values.js';
 
 type Fields = Record<string, unknown>;
 
 /** The codes of a lost connection: SQLSTATEs, the codes of postgres.js, and socket errors. */
 const DISCONNECT_CODES = /^(08...|57P0[125]|25P0[34]|CONNECTION_(CLOSED|DESTROYED)|ECONNRESET|EPIPE)$/;
-/** The messages of lost-connection errors that have no code. */
-const DISCONNECT_MESSAGES = [
-  // pg's messages. Knex prefixes them with the statement.
-  /(^| - )Connection terminated|is not queryable$/,
-  // Kysely's messages. The second comes from a failed rollback over postgres.js.
-  /connection has been discarded$|_MARK_FOR_DISCARD_/,
-  // TypeORM releases a query runner whose connection fails.
-  /^Query runner already released|provided by a query runner was already released/,
-];
 /** How many nested causes are examined. The limit is needed because causes can form a loop. */
 const CAUSES_MAX = 8;
 const NEEDS_VERSION =

@@ -267,6 +267,8 @@ test('a view has tasks of its own, and a client that could go around it is refus
   assert.deepEqual(outbox, ['held']);
   assert.throws(() => fenceTools(mail, { grant: undefined as never }), /not a grant/);
   assert.throws(() => fenceTools({} as never, { grant }), /cannot be fenced/);
+  const changed = { toolsFromDefinitions: () => ({}), request: () => undefined };
+  assert.throws(() => fenceTools(changed as never, { grant }), /version of @ai-sdk\/mcp.*private member transport/);
   mail.callTool = mail.callTool.bind(mail);
   assert.throws(() => fenceTools(mail, { grant }), /callTool is replaced.*sdk 1/);
 });

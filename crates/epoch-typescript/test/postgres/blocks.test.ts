@@ -252,9 +252,8 @@ test('a driver with other private parts is refused, with the supported versions'
   await using g = await client.grant(subject().scope);
   const sql = { typed: ignore, unsafe: () => Promise.resolve([]) };
   const sessionless = Object.assign(drizzle((await opened(t, 'pg')).root as pg.Pool), { session: undefined });
-  for (const db of [sql, sessionless]) {
-    await assert.rejects(g.advance(db as never), /UsageError.*this version of.*use pg 8/);
-  }
+  await assert.rejects(g.advance(sessionless), /UsageError.*of Drizzle.*session\.client; use Drizzle 0\.45/);
+  await assert.rejects(g.advance(sql), /UsageError.*of postgres\.js.*handler\(\); use postgres\.js 3\.4 or 4/);
 });
 
 test("a barrier whose pool is taken by the scope's waiters fails, and frees the scope", LIMIT, async (t) => {

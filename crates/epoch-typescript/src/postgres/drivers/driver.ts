@@ -94,8 +94,8 @@ export function firstColumn(rows: readonly object[]): string | undefined {
 }
 
 /**
- * Builds the error for a driver whose internals are not as expected. The package stops in that case, because
- * continuing could let a late write pass.
+ * Builds the error for a driver that does not behave as expected. The package stops in that case, because continuing
+ * could let a late write pass.
  */
 export function unsupported(driver: string): UsageError {
   return new UsageError(`epochd cannot follow a transaction of this version of ${driver}; use ${SUPPORTED}`);

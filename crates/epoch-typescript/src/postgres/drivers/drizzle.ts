@@ -1,21 +1,22 @@
 // The adapter for Drizzle. Drizzle's errors and log show parameters, so the guard uses the underlying driver
 // directly.
 
+import { requirePart } from '../../private-parts.js';
 import { viewOf } from '../../view.js';
-import { type Driver, inTransactionAlready, unsupported, whileIdle } from './driver.js';
+import { type Driver, inTransactionAlready, whileIdle } from './driver.js';
 
 export interface Drizzle extends Pick<Driver, 'transaction'> {
-  /** A private member of Drizzle. Every statement goes through `session.client`. */
-  session?: { client?: object };
+  /** Every statement goes through `session.client`. */
+  session: { client: object };
   _: object;
   /** The builders of relational queries, by table. Each builder has its own reference to the session. */
   query: Record<string, object>;
 }
 
 export function drizzle(db: Drizzle, driverFor: (client: object) => Driver): Driver {
+  requirePart('drizzleSession', db);
   const { session } = db;
-  const client = session?.client;
-  if (!client) throw unsupported('Drizzle');
+  const { client } = session;
   const below = driverFor(client);
   return {
     ...below,
@@ -30,6 +31,9 @@ export function drizzle(db: Drizzle, driverFor: (client: object) => Driver): Dri
 }
 
 function withSession(db: Drizzle, session: object): Drizzle {
-  const builders = Object.entries(db.query).map(([table, builder]) => [table, viewOf(builder, { session })] as const);
+  const builders = Object.entries(db.query).map(([table, builder]) => {
+    requirePart('drizzleBuilder', builder);
+    return [table, viewOf(builder, { session })] as const;
+  });
   return viewOf(db, { session, _: { ...db._, session }, query: Object.fromEntries(builders) });
 }

@@ -56,8 +56,8 @@ interface ReservedSql {
 /** What a wrapped pool has found out about the connections that it handed out. */
 interface PoolState {
   isUsed: boolean;
-  /** False if postgres.js 3 lacks the private parts that `shield` needs. */
-  isSupported: boolean;
+  /** Set if postgres.js 3 lacks the private parts that `shield` needs. */
+  unusable?: Error | undefined;
 }
 
 // Both symbols are registered, so that a second copy of the package recognises them.
@@ -81,7 +81,7 @@ export function kyselyDialect<P extends object, D extends KyselyDialect>(
   pool: P,
   create: (pool: P) => D,
 ): Pick<D, keyof KyselyDialect> {
-  const state = { isUsed: false, isSupported: true };
+  const state = { isUsed: false };
   const wrapped = wrapPool(pool, state);
   if (typeof create !== 'function') {
     throw new UsageError(`kyselyDialect takes a function last, not ${kindOf(create)}; write ${EXAMPLE}`);
@@ -162,7 +162,7 @@ function prepare(connection: KyselyConnection, state: PoolState): void {
       throw new UsageError(`the dialect does not use the pool that kyselyDialect gave it; write ${EXAMPLE}`);
     }
     const result = await (query.parameters.length > 0 ? unlogged(query) : connection.executeQuery(query));
-    if (!state.isSupported) throw unsupported('postgres.js');
+    if (state.unusable) throw state.unusable;
     return result;
   };
   connection.executeQuery = (query: Placeholder, ...rest) => {
@@ -206,7 +206,7 @@ function shielded(reserved: ReservedSql, state: PoolState): ReservedSql {
     unsafe(text: string, values?: unknown[], options?: object) {
       if (loss) throw loss;
       const onexecute = (connection: Connection3) => {
-        if (!shield(connection, statement, (error) => (loss = error))) state.isSupported = false;
+        state.unusable ??= shield(connection, statement, (error) => (loss = error));
         return true;
       };
       const statement = reserved.unsafe(text, values, { ...options, onexecute });

@@ -5,7 +5,8 @@
 // an intent without its write. So a batch takes only parameters that `encodable` accepts.
 
 import type { EventEmitter } from 'node:events';
-import { type Batch, type BatchEnd, firstColumn, hasMethods, type Result } from './driver.js';
+import { requirePart } from '../../private-parts.js';
+import { type Batch, type BatchEnd, firstColumn, type Result } from './driver.js';
 
 export interface PgResult {
   rowCount: number | null;
@@ -14,8 +15,9 @@ export interface PgResult {
 
 interface Client {
   query(query: PgQuery): unknown;
+  /** A client of pg-native has none. */
   connection?: object;
-  /** Older versions of pg lack this method. */
+  /** Only recent versions of pg 8 have this method. */
   getTransactionStatus?(): string | null;
 }
 
@@ -31,10 +33,10 @@ type QueryClass = new (config: object, callback: Callback) => PgQuery;
 
 /** Resolves to undefined, and sends nothing, if this client or these parameters allow no batch. */
 export async function sendBatch(client: Client, batch: Batch): Promise<BatchEnd | undefined> {
-  const { Query } = client.constructor as { Query?: QueryClass };
-  // A client of pg-native has no connection.
-  if (!Query || !hasMethods(client.connection, 'parse', 'bind', 'describe', 'execute')) return undefined;
-  if ((client.getTransactionStatus?.() ?? 'I') !== 'I') return undefined;
+  // A batch commits by itself only on a connection that is known to be outside a transaction.
+  if (!client.connection || client.getTransactionStatus?.() !== 'I') return undefined;
+  requirePart('pgBatch', client);
+  const { Query } = client.constructor as unknown as { Query: QueryClass };
   const values = batch.statement.params.map(withJsonAsText);
   if (!values.every(encodable) || !batch.begin()) return undefined;
   return new Promise((resolve) => {
@@ -43,11 +45,6 @@ export async function sendBatch(client: Client, batch: Batch): Promise<BatchEnd 
       if (error) resolve({ error, wasAdmitted });
       else resolve({ admitted: String(firstColumn(results[0].rows)), result: resultOf(results[1]) });
     });
-    // Older versions ignore `queryMode`, and send no Sync for a statement without parameters.
-    if (values.length === 0 && !('queryMode' in query)) {
-      resolve(undefined);
-      return;
-    }
     query.once('row', () => (wasAdmitted = true));
     sendAhead(query, batch.admission);
     client.query(query);

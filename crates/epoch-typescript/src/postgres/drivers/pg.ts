@@ -1,7 +1,7 @@
 // The adapter for pg, also called node-postgres.
 
 import type { EventEmitter } from 'node:events';
-import { hasProperty } from '../../values.js';
+import { requirePart } from '../../private-parts.js';
 import { viewOf } from '../../view.js';
 import { isRolledBack } from '../failures.js';
 import { firstColumn, hasMethods, plainTransaction, replaceMethod, unsupported, whileIdle } from './driver.js';
@@ -26,10 +26,11 @@ const UNPARSED = { getTypeParser: () => String };
 const ignore = () => undefined;
 
 export function isPgClient(value: unknown): value is PgClient {
-  return hasMethods(value, 'query') && hasProperty(value, 'connectionParameters');
+  return hasMethods(value, 'query', 'setTypeParser');
 }
 
 export function pgClient(client: PgClient): Driver {
+  if (client.connection) requirePart('pgStatus', client.connection);
   catchErrorEvents(client);
   const query = queryOn(client);
   return {

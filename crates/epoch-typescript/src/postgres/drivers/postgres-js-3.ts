@@ -2,14 +2,14 @@
 // next statement writes to a socket that is gone, which ends the process. After a reconnect, the statement
 // runs in another caller's session instead.
 
-import { hasProperty } from '../../values.js';
+import type { UsageError } from '../../errors.js';
+import { missingPart } from '../../private-parts.js';
 import { sqlState } from '../failures.js';
-import { hasMethods, replaceMethod } from './driver.js';
+import { replaceMethod } from './driver.js';
 
 export interface Statement3 {
   /** Sends a statement. The pool, each transaction and each savepoint have their own handler. */
   handler: (statement: Statement3) => void;
-  options: { onexecute?: (connection: Connection3) => boolean };
   /** The connection's state, which all its statements share. Each new session sets `pid`. */
   state: { pid: number | null };
   reject: (error: Error) => void;
@@ -43,16 +43,18 @@ const shields = new WeakMap<object, Shield>();
 
 /**
  * Makes a transaction's statements fail once `connection` is lost. Call this from the statement's
- * `onexecute`. `onLoss` must keep the connection from being released. Returns false, and changes nothing, if
- * the driver's private parts are not as expected.
+ * `onexecute`. `onLoss` must keep the connection from being released. If the driver lacks a private part, it changes
+ * nothing, and returns the error to throw outside that callback.
  */
-export function shield(connection: Connection3, statement: Statement3, onLoss: (error: Error) => void): boolean {
-  const isKnown = hasMethods(connection, 'execute', 'connect', 'end') && hasMethods(connection.queue, 'push', 'remove');
-  if (!isKnown || !hasProperty(statement.state, 'pid')) return false;
-  const found = shields.get(connection) ?? new Shield(connection, statement.state);
-  shields.set(connection, found);
-  found.cover(statement, onLoss);
-  return true;
+export function shield(
+  connection: Connection3,
+  statement: Statement3,
+  onLoss: (error: Error) => void,
+): UsageError | undefined {
+  const missing = missingPart('postgresJs3Connection', connection) ?? missingPart('postgresJs3Session', statement);
+  if (missing) return missing;
+  shields.getOrInsertComputed(connection, () => new Shield(connection, statement.state)).cover(statement, onLoss);
+  return undefined;
 }
 
 /** Makes the statements of a transaction fail once its connection is lost. */

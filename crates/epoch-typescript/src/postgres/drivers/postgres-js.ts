@@ -1,5 +1,6 @@
-// The adapter for postgres.js 3 and 4. Neither has a hook for a transaction's end, so `observe` uses their internals.
+// The adapter for postgres.js 3 and 4. Neither has a hook for a transaction's end, so `observe` uses private parts.
 
+import { requirePart } from '../../private-parts.js';
 import {
   type Batch,
   type BatchEnd,
@@ -13,7 +14,6 @@ import {
   type Query,
   replaceMethod,
   type Result,
-  unsupported,
   whileIdle,
 } from './driver.js';
 import { type Connection3, shield, type Statement3 } from './postgres-js-3.js';
@@ -49,7 +49,7 @@ interface Lease4 {
 export function postgresJs(sql: Sql): Driver {
   const isPool = 'end' in sql;
   let connection: Connection | undefined;
-  let isKnown = true;
+  let unusable: Error | undefined;
   const onLoss = (error: Error) => {
     // The pool has taken the lost connection back, so the handle must not release or use it again.
     if ('release' in sql) sql.release = () => undefined;
@@ -60,21 +60,19 @@ export function postgresJs(sql: Sql): Driver {
     // first. The two statements share one round trip.
     if (!connection && values.length > 0) query('').catch(() => undefined);
     const onexecute = (used: Connection3) => {
-      isKnown = shield(used, statement, onLoss);
+      unusable = shield(used, statement, onLoss);
       connection = { identity: used, observe: (observer) => observe3(used, observer) };
       return true;
     };
     const statement = sql.unsafe(text, values, { onexecute });
-    if (!hasMethods(statement, 'handler', 'resolve', 'reject') || !Array.isArray(statement.strings)) {
-      throw unsupported('postgres.js');
-    }
+    requirePart('postgresJsStatement', statement);
     const rows = await statement.raw().execute();
     const lease = statement.connection?.lease;
     if (lease) {
-      isKnown = hasMethods(lease, 'send', 'release');
+      requirePart('postgresJs4Lease', lease);
       connection = { identity: lease, observe: (observer) => observe4(lease, observer) };
     }
-    if (!isKnown) throw unsupported('postgres.js');
+    if (unusable) throw unusable;
     return firstColumn(rows);
   };
   return {

@@ -3,6 +3,7 @@
 
 import { randomUUID } from 'node:crypto';
 import { UsageError } from '../../errors.js';
+import { SEQUELIZE_FINISHED } from '../../private-parts.js';
 import { type Driver, hasMethods, notATransaction, unsupported } from './driver.js';
 import { hasEnded, type Orm, ormPool, ormTransaction, type Reach, requireDialect } from './orm.js';
 
@@ -19,8 +20,6 @@ const SEQUELIZE: Orm = {
   name: 'Sequelize',
   example: 'sequelize.transaction(async (transaction) => { await grant.admit({ sequelize, transaction }); ... })',
 };
-/** Matches the error for a finished transaction, for which Sequelize has neither a class nor a code. */
-const FINISHED = /(commit|rollback) has been called on this transaction/;
 
 export function isSequelize(value: unknown): value is Sequelize {
   return hasMethods(value, 'getDialect', 'transaction');
@@ -69,7 +68,7 @@ function throughHook(sequelize: Sequelize, transaction: unknown): Reach {
     try {
       await sequelize.query('SELECT 1', { transaction, logging: false, retry: { max: 1 }, epochdHook: name });
     } catch (error) {
-      throw FINISHED.test(String(error)) ? hasEnded(SEQUELIZE) : error;
+      throw SEQUELIZE_FINISHED.test(String(error)) ? hasEnded(SEQUELIZE) : error;
     } finally {
       sequelize.removeHook('beforeQuery', name);
     }
