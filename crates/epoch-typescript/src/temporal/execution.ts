@@ -23,13 +23,6 @@ const PAUSED = 8;
 /** The states of a pending activity in which no attempt runs: scheduled, and paused. */
 const IDLE_STATES = [1, 4];
 
-/** The fields of `Info` that only some versions of Temporal's SDK have. */
-interface OlderInfo {
-  namespace?: string;
-  workflowNamespace?: string;
-  currentAttemptScheduledTimestampMs?: number;
-}
-
 type Description = Awaited<ReturnType<Context['client']['workflowService']['describeWorkflowExecution']>>;
 type Pending = Description['pendingActivities'][number];
 
@@ -44,13 +37,10 @@ export class Execution {
 
   constructor(readonly context: Context) {
     this.info = context.info;
-    const older: OlderInfo = this.info;
-    const namespace = older.namespace ?? older.workflowNamespace;
+    const { namespace } = this.info;
     const runId = this.info.workflowExecution?.runId ?? this.info.activityRunId;
-    if (!namespace || !runId || older.currentAttemptScheduledTimestampMs === undefined) {
-      throw new UsageError(
-        "the activity's info lacks its namespace, its run id or its attempt's time; upgrade @temporalio/worker",
-      );
+    if (!namespace || !runId) {
+      throw new UsageError("the activity's info lacks its namespace or its run id; use Temporal's SDK 1.28 or later");
     }
     this.namespace = namespace;
     this.runId = runId;
@@ -151,7 +141,7 @@ export class Execution {
       // A closed run still lists its activities.
       return [RUNNING, PAUSED].includes(run.workflowExecutionInfo?.status ?? RUNNING) ? run.pendingActivities : [];
     } catch (error) {
-      // An older SDK has no client for activities, which counts as no answer too.
+      // An activity may have no client, as in Temporal's mock environment. That counts as no answer too.
       return (Object(error) as { code?: unknown }).code === NOT_FOUND ? [] : undefined;
     }
   }

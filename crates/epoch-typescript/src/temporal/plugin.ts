@@ -1,4 +1,4 @@
-// The plugin for Temporal's worker and bundler. Its types are matched by shape, because older SDKs have no plugins.
+// The plugin for Temporal's worker and bundler. Its types are matched by shape, so @temporalio/worker is optional.
 
 import type { Context } from '@temporalio/activity';
 import { type Client, connect } from '../client.js';
