@@ -6,7 +6,7 @@ import { AttemptReplaced, EpochError, GIVEN_UP, GrantLost, ScopeHeld, Unavailabl
 import { ToolFence } from './gateway/mcp.js';
 import { isSdkClient } from './gateway/sdks.js';
 import type { Hold } from './hold.js';
-import { holdsOf } from './holds.js';
+import { addHold, holdsOf } from './holds.js';
 import { type BarrierTarget, RAISE_BARRIER } from './lease.js';
 import { advance, type Database } from './postgres/index.js';
 import { onAbort } from './signals.js';
@@ -31,11 +31,11 @@ const COMMIT_NOTICE_MS = 100;
 
 /** Acquires the hold's scope and raises its barriers. After a failure, neither a wait nor a grant remains. */
 export async function acquire(hold: Hold, signal: AbortSignal | undefined): Promise<void> {
-  let cancel = (): void => undefined;
-  const cancelled = new Promise<void>((resolve) => (cancel = resolve));
-  const stopListening = signal && onAbort(signal, cancel);
+  addHold(hold);
+  const cancelled = Promise.withResolvers<undefined>();
+  const stopListening = signal && onAbort(signal, () => cancelled.resolve(undefined));
   try {
-    await Promise.race([take(hold), cancelled]);
+    await Promise.race([take(hold), cancelled.promise]);
     signal?.throwIfAborted();
   } catch (error) {
     const { isOpen, mayHoldUnseen } = hold.session;

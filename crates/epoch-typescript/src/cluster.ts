@@ -3,7 +3,7 @@
 import { randomUUID } from 'node:crypto';
 import { CertificateWatch } from './certificates.js';
 import { nowMs, requireRealTicks } from './clock.js';
-import { HolderName } from './holder-name.js';
+import { type Caller, HolderName } from './holder-name.js';
 import type { Settings } from './settings.js';
 import type { Answer } from './transport/try.js';
 import { call, type Limits } from './transport/call.js';
@@ -32,7 +32,8 @@ export class Cluster {
     route: Route,
   ) {
     this.pool = new Pool(route, settings.fetch);
-    this.holder = new HolderName(this);
+    const whoAmI = async () => (await this.call<Caller>({ method: 'GET', path: '/v1/whoami' })).body;
+    this.holder = new HolderName(settings.holder, Boolean(route.token ?? route.cert), whoAmI);
     this.certificates = new CertificateWatch(new Pool(route, settings.fetch, true));
   }
 

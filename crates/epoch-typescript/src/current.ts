@@ -1,23 +1,9 @@
-// Tracks the grants of the blocks that enclose the caller, in its async context.
+// Finds the caller's grant in its async context, and warns if that may be another job's.
 
-import { AsyncLocalStorage } from 'node:async_hooks';
+import { enclosingGrants } from './blocks.js';
 import { UsageError } from './errors.js';
 import type { Grant } from './grant.js';
-import type { Lease } from './lease.js';
-import { enterBlock, hasRunningBlock, isContested, isStepGrant, mayBeAnotherJob, warnOnce } from './overlap.js';
-
-interface Registry {
-  /** The grants of the enclosing blocks, innermost first. */
-  blocks: AsyncLocalStorage<readonly Grant[]>;
-  leases: WeakMap<Grant, Lease>;
-}
-
-/** All copies of the package in a process share one registry. Raise the key's number if `Lease` changes. */
-const REGISTRY = Symbol.for('epochd.registry.2');
-const { blocks, leases } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY] ??= {
-  blocks: new AsyncLocalStorage(),
-  leases: new WeakMap(),
-});
+import { isContested, isStepGrant, mayBeAnotherJob, warnOnce } from './overlap.js';
 
 /**
  * Returns the grant of the innermost `withGrant` or `grant.run`, or the enclosing grant of `scope`. Throws
@@ -47,41 +33,12 @@ export function currentGrant(scope?: string): Grant {
 export function implicitGrant(scope: string | undefined, form: string, replacement: string): Grant | undefined {
   const grant = findGrant(scope);
   if (!grant) return undefined;
-  const isUncertain = scope === undefined ? mayBeAnotherJob(blocks.getStore() ?? []) : isContested(grant);
+  const isUncertain = scope === undefined ? mayBeAnotherJob(enclosingGrants()) : isContested(grant);
   if (isUncertain) warnOnce(form, replacement);
   return grant;
 }
 
 /** Finds the grant that `currentGrant` would return, but never throws or warns. */
 export function findGrant(scope?: string): Grant | undefined {
-  return blocks.getStore()?.find((grant) => scope === undefined || grant.scope === scope);
-}
-
-/** Returns the lease of the innermost block whose scope begins with `scopePrefix`, even if that lease is lost. */
-export function currentLease(scopePrefix = ''): Lease | undefined {
-  const grant = blocks.getStore()?.find(({ scope }) => scope.startsWith(scopePrefix));
-  return grant && leaseOf(grant);
-}
-
-export function leaseOf(grant: Grant | undefined): Lease {
-  const lease = grant && leases.get(grant);
-  if (!lease) throw new UsageError('this is not a grant; give the result of `await client.grant(scope)`');
-  return lease;
-}
-
-export function register(grant: Grant, lease: Lease): void {
-  leases.set(grant, lease);
-}
-
-export async function runUnder<T>(grant: Grant, work: () => Promise<T>): Promise<T> {
-  // Drop grants that have ended. Otherwise they pile up when each job schedules the next from within its block.
-  const isOver = (other: Grant) => other.lost && !hasRunningBlock(other);
-  const outer = blocks.getStore()?.filter((other) => other.scope !== grant.scope && !isOver(other)) ?? [];
-  const context = [grant, ...outer];
-  const leaveBlock = enterBlock(grant, context);
-  try {
-    return await blocks.run(context, work);
-  } finally {
-    leaveBlock();
-  }
+  return enclosingGrants().find((grant) => scope === undefined || grant.scope === scope) as Grant | undefined;
 }

@@ -2,8 +2,7 @@
 
 import { runBlock } from './attempts/ambient.js';
 import { taskIntent } from './attempts/task.js';
-import { bytes } from './bytes.js';
-import { register, runUnder } from './current.js';
+import { register, runUnder } from './blocks.js';
 import { endingOf, requireAnswers } from './ending.js';
 import { GrantLost, UsageError } from './errors.js';
 import type { Hold } from './hold.js';
@@ -12,7 +11,7 @@ import type { Admission, Database, Executed, Transaction } from './postgres/inde
 import type { TransactionOf, TransactionOptions } from './postgres/index.js';
 import { changeRecord, readRecord } from './records.js';
 import type { PutRecordOptions, RecordChange, RecordOptions, ScopeRecord } from './records.js';
-import { text } from './values.js';
+import { bytes, text } from './values.js';
 
 type Work<D extends Database, T> = (tx: TransactionOf<D>, admission: Admission) => T | Promise<T>;
 

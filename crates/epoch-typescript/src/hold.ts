@@ -10,7 +10,6 @@ import type { Cluster } from './cluster.js';
 import { AttemptReplaced, GrantLost, UsageError } from './errors.js';
 import { BlockCalls } from './gateway/block-calls.js';
 import { formatHandle } from './handle.js';
-import { addHold, removeHold } from './holds.js';
 import type { Lease } from './lease.js';
 import { Session } from './session.js';
 import type { GrantRequest } from './settings.js';
@@ -76,7 +75,6 @@ export class Hold implements Lease {
     if (givenUp ?? step) this.#dismissed = new AbortController();
     this.dismissal = this.#dismissed?.signal;
     this.#stopListening = givenUp && onAbort(givenUp, () => this.dismiss(givenUp.reason as GrantLost));
-    addHold(this);
   }
 
   get session(): Session {
@@ -329,7 +327,6 @@ export class Hold implements Lease {
     this.#stopListening?.();
     this.#stopListening = undefined;
     void this.#session.end(cause).then(() => {
-      removeHold(this);
       this.#markClosed?.();
       // Drop these references. Promises and timers retain their async context, and with it the previous job's grant.
       this.closed = SETTLED;

@@ -2,8 +2,13 @@
 
 import { hostname } from 'node:os';
 import process from 'node:process';
-import type { Cluster } from './cluster.js';
 import { EpochError } from './errors.js';
+
+/** The cluster's answer to `/v1/whoami`. */
+export interface Caller {
+  principal?: string;
+  open?: boolean;
+}
 
 /**
  * A cluster with permissions accepts only holder names that begin with the caller's principal. The default
@@ -14,10 +19,13 @@ export class HolderName {
   /** The name to use. It is undefined while the principal still has to be fetched from the cluster. */
   #known: string | undefined;
 
-  constructor(private readonly cluster: Cluster) {
-    const { settings, pool } = cluster;
-    this.#plain = settings.holder ?? `${hostname()}:${process.pid}`;
-    this.#known = (pool.route.token ?? pool.route.cert) ? settings.holder : this.#plain;
+  constructor(
+    private readonly given: string | undefined,
+    hasCredential: boolean,
+    private readonly whoAmI: () => Promise<Caller>,
+  ) {
+    this.#plain = given ?? `${hostname()}:${process.pid}`;
+    this.#known = hasCredential ? given : this.#plain;
   }
 
   /** Calls `open` with the holder's name, and returns the name with which `open` succeeded. */
@@ -31,7 +39,7 @@ export class HolderName {
         // A default name can be denied because permissions were switched on, the principal changed, or a
         // proxy adds the credential. In those cases, fetch the principal and try again.
         const isDenied = error instanceof EpochError && error.reason === 'PERMISSION_DENIED';
-        if (!isDenied || this.cluster.settings.holder) throw error;
+        if (!isDenied || this.given) throw error;
       }
     }
     const holder = await this.#ask();
@@ -40,8 +48,7 @@ export class HolderName {
   }
 
   async #ask(): Promise<string> {
-    const request = { method: 'GET', path: '/v1/whoami' } as const;
-    const { body } = await this.cluster.call<{ principal?: string; open?: boolean }>(request);
-    return body.principal && !body.open ? `${body.principal}/${this.#plain}` : this.#plain;
+    const { principal, open } = await this.whoAmI();
+    return principal && !open ? `${principal}/${this.#plain}` : this.#plain;
   }
 }

@@ -11,13 +11,15 @@ const byScope = new Map<string, Set<Hold>>();
 export const holdsOf = (scope: string): Hold[] => [...(byScope.get(scope) ?? [])];
 export const allHolds = (): Hold[] => [...byScope.keys()].flatMap(holdsOf);
 
+/** Tracks a new hold until it is closed. */
 export function addHold(hold: Hold): void {
   if (byScope.size === 0) process.on('beforeExit', releaseForgotten).on('exit', releaseAtExit);
   testHooks.leases.add(hold);
-  byScope.set(hold.scope, (byScope.get(hold.scope) ?? new Set<Hold>()).add(hold));
+  byScope.getOrInsertComputed(hold.scope, () => new Set()).add(hold);
+  void hold.closed.then(() => removeHold(hold));
 }
 
-export function removeHold(hold: Hold): void {
+function removeHold(hold: Hold): void {
   testHooks.leases.delete(hold);
   const holds = byScope.get(hold.scope);
   if (holds?.delete(hold) && holds.size === 0) byScope.delete(hold.scope);

@@ -5,7 +5,7 @@
 // | Subject | Files |
 // | --- | --- |
 // | Connecting | The client (`client.ts`), and the state that it shares with its grants (`cluster.ts`). |
-// | Settings | Options (`options.ts`), and their checks (`settings.ts`, `values.ts`, `bytes.ts`). |
+// | Settings | Options (`options.ts`), and their checks (`settings.ts`, `values.ts`). |
 // | The holder | The holder's name (`holder-name.ts`), and its proofs of possession (`holder-key.ts`). |
 // | Calls | `transport/` picks nodes (`transport/pool.ts`), retries (`transport/call.ts`), and follows a list's pages (`transport/pages.ts`). |
 // | Host names | `transport/resolver.ts` keeps a slow name server from delaying new connections. |
@@ -19,7 +19,7 @@
 // | Records | Reads and writes (`records.ts`), and the order of the writes (`record-order.ts`). |
 // | Certificates | `certificates.ts` replaces certificates before they expire, and when their key is retired. `trust-chain.ts` caches the trust bundles, which `postgres/courier.ts` delivers to guards. |
 // | Ending | A loss's error (`loss.ts`), a block's error (`ending.ts`), and the release of grants when the process exits (`holds.ts`). |
-// | Async context | The caller's grants (`current.ts`), and a warning if they may be another job's (`overlap.ts`). |
+// | Async context | The enclosing blocks (`blocks.ts`), the caller's grant among them (`current.ts`), and whether that may be another job's (`overlap.ts`). |
 // | Attempts | `attempts/` has task names (`attempts/task.ts`), and the context's attempt (`attempts/ambient.ts`). |
 // | A replaced attempt | `attempts/replacement.ts` detects a higher attempt, and `attempts/delivery.ts` remembers it. |
 // | Job systems | `bullmq/` and `temporal/` take the attempt from a job. |

@@ -64,6 +64,13 @@ export function texts(name: string, value: unknown): string[] {
   return (Array.isArray(value) ? value : [value]).map((item) => text(name, item));
 }
 
+/** Returns bytes without a copy, and encodes a string as UTF-8. */
+export function bytes(name: string, value: unknown): Uint8Array {
+  if (typeof value === 'string') return new TextEncoder().encode(text(name, value));
+  if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
+  throw new UsageError(`${name} must be a string or a Uint8Array, not ${kindOf(value)}; serialise it first`);
+}
+
 export function whole(name: string, value: unknown, least = 0, most = Number.MAX_SAFE_INTEGER): number {
   if (typeof value === 'number' && Number.isInteger(value) && least <= value && value <= most) return value;
   const shown = typeof value === 'number' ? value : kindOf(value);

@@ -1,6 +1,7 @@
 // Binds an MCP client to a grant.
 
-import { findGrant, leaseOf } from '../current.js';
+import { leaseOf } from '../blocks.js';
+import { findGrant } from '../current.js';
 import type { Grant } from '../grant.js';
 import { isStepGrant } from '../overlap.js';
 import { checkOptions } from '../values.js';

@@ -1,7 +1,7 @@
 // The client of a gateway that serves HTTP, including its barrier.
 
+import { leaseOf } from '../blocks.js';
 import { after } from '../clock.js';
-import { leaseOf } from '../current.js';
 import { type EpochError, UsageError } from '../errors.js';
 import type { Grant } from '../grant.js';
 import { type BarrierTarget, type Lease, RAISE_BARRIER } from '../lease.js';

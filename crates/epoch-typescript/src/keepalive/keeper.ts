@@ -46,7 +46,7 @@ export type Order =
 
 export class Keeper implements Schedule {
   offsetMs = 0;
-  readonly #renewals = new Map<number, { renewal: Renewal; linkKey: string }>();
+  readonly #renewals = new Map<number, { renewal: Renewal; link: Link; linkKey: string }>();
   readonly #links = new Map<string, Link>();
   #timer: { atMs: number; cancel(): void } | undefined;
 
@@ -97,37 +97,34 @@ export class Keeper implements Schedule {
   #track(order: Order & { kind: 'track' }, fetch?: Fetch): void {
     // The key includes the TTL, so that a short lease never queues behind the longer time-outs of long leases.
     const linkKey = [order.client, order.route.home, order.ttlMs].join();
-    const link = this.#links.get(linkKey) ?? new Link(poolFor(order, fetch), order.ttlMs, this);
-    this.#links.set(linkKey, link);
+    const link = this.#links.getOrInsertComputed(linkKey, () => new Link(poolFor(order, fetch), order.ttlMs, this));
     const renewal = new Renewal(order, link, this);
     link.renewals.add(renewal);
-    this.#renewals.set(order.key, { renewal, linkKey });
+    this.#renewals.set(order.key, { renewal, link, linkKey });
     link.wakeAt(renewal.wakeMs);
   }
 
   #forget(key: number): void {
     const tracked = this.#renewals.get(key);
     if (!tracked) return;
-    const { renewal, linkKey } = tracked;
+    const { renewal, link, linkKey } = tracked;
     this.#renewals.delete(key);
     renewal.stop();
-    renewal.link.renewals.delete(renewal);
-    if (renewal.link.renewals.size > 0) return;
+    link.renewals.delete(renewal);
+    if (link.renewals.size > 0) return;
     this.#links.delete(linkKey);
-    renewal.link.pool.close();
+    link.pool.close();
   }
 
   async #partFrom(sessions: Parting[], done: Int32Array): Promise<void> {
     const pools = new Map<string, Pool>();
     const gates = new Map<string, Gate>();
     const part = async (address: Parting) => {
-      const renewal = this.#renewals.get(address.key)?.renewal;
-      renewal?.stop();
-      // If the session's release has already begun, it has no `renewal` any more, so use a pool for its client.
-      const pool = renewal?.link.pool ?? pools.get(address.client) ?? poolFor(address);
-      if (!renewal) pools.set(address.client, pool);
-      const gate = gates.get(address.client) ?? new Gate(CLOSES_IN_FLIGHT_MAX);
-      gates.set(address.client, gate);
+      const tracked = this.#renewals.get(address.key);
+      tracked?.renewal.stop();
+      // If the session's release has already begun, it is no longer tracked, so use a pool for its client.
+      const pool = tracked?.link.pool ?? pools.getOrInsertComputed(address.client, () => poolFor(address));
+      const gate = gates.getOrInsertComputed(address.client, () => new Gate(CLOSES_IN_FLIGHT_MAX));
       const path = `/v1/sessions/${address.id}`;
       const request: Call = address.isKept ? { method: 'POST', path: `${path}/keepalive` } : { method: 'DELETE', path };
       await gate.pass(() => call(pool, request, { deadlineMs: EXIT_MS }));

@@ -6,7 +6,7 @@ import { TRY_MS, call, type Limits } from '../transport/call.js';
 import { Gate } from '../transport/gate.js';
 import type { Pool } from '../transport/pool.js';
 import { LossStreams, SESSIONS_MAX } from './losses.js';
-import type { Renewal, Reply, Schedule } from './renewal.js';
+import type { Renewal, Reply, Schedule, SharedLink } from './renewal.js';
 
 const KEEPALIVES_IN_FLIGHT_MAX = 128;
 const KEEPALIVES_PER_TTL = 4;
@@ -14,7 +14,7 @@ const KEEPALIVES_PER_TTL = 4;
 const RETRIES_PER_TTL = 16;
 const RETRY_MS_MIN = 250;
 
-export class Link {
+export class Link implements SharedLink {
   readonly renewals = new Set<Renewal>();
   readonly keepalives = new Gate(KEEPALIVES_IN_FLIGHT_MAX);
   readonly losses: LossStreams;

@@ -3,11 +3,11 @@
 import { createHash } from 'node:crypto';
 import { EpochError } from '../errors.js';
 import { call, type Limits } from '../transport/call.js';
+import type { Gate } from '../transport/gate.js';
 import { type Page, pages } from '../transport/pages.js';
-import type { Call } from '../transport/pool.js';
+import type { Call, Pool } from '../transport/pool.js';
 import { LeaseCell, type Loss } from './cell.js';
-import type { Link } from './link.js';
-import type { Listener, Notice } from './losses.js';
+import type { Listener, LossStreams, Notice } from './losses.js';
 
 /** The due times of keepalives are rounded to multiples of this, so that many sessions need only a few timers. */
 const SLOT_MS = 100;
@@ -51,6 +51,16 @@ export interface Schedule {
   followed(key: number): void;
 }
 
+/** What a renewal shares with the other sessions of its link. */
+export interface SharedLink {
+  readonly pool: Pool;
+  readonly keepalives: Gate;
+  readonly losses: LossStreams;
+  readonly periodMs: number;
+  readonly retryMs: number;
+  wakeAt(ms: number): void;
+}
+
 export class Renewal implements Listener {
   readonly #stop = new AbortController();
   readonly stopped: AbortSignal = this.#stop.signal;
@@ -68,7 +78,7 @@ export class Renewal implements Listener {
 
   constructor(
     private readonly terms: Terms,
-    readonly link: Link,
+    private readonly link: SharedLink,
     private readonly schedule: Schedule,
   ) {
     this.id = terms.id;

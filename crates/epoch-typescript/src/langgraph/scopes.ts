@@ -1,6 +1,7 @@
 // Maps a thread to its scope, and finds the caller's grant of it.
 
-import { currentLease, implicitGrant, leaseOf } from '../current.js';
+import { currentLease, leaseOf } from '../blocks.js';
+import { implicitGrant } from '../current.js';
 import { GrantLost, UsageError } from '../errors.js';
 import type { Grant } from '../grant.js';
 import type { Lease } from '../lease.js';

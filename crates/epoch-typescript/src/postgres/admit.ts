@@ -1,11 +1,10 @@
 // Calls the guard inside a transaction that the caller begins and ends.
 
 import { randomUUID } from 'node:crypto';
-import { bytes } from '../bytes.js';
 import { EpochError, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { onAbort } from '../signals.js';
-import { checkIntent, checkOptions } from '../values.js';
+import { bytes, checkIntent, checkOptions } from '../values.js';
 import { findConnection, notATransaction } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { sqlState } from './failures.js';

@@ -17,12 +17,12 @@ import type { BatchEnd, Statement } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { isRolledBack, redact, sqlState, translated } from './failures.js';
 import { admissionAtOnce, type Guard } from './guard.js';
-import { isTaken, take } from './intents.js';
+import { isTaken, take, withStatement } from './intents.js';
 import { FenceWait, mayNest } from './nesting.js';
 import { requireOneStatement } from './one-statement.js';
 import { explainDisconnect, inNewTransaction } from './transaction.js';
 import type { Database, Executed, TransactionOptions } from './types.js';
-import { checkTransaction, withStatement, type Write } from './write.js';
+import { checkTransaction, type Write } from './write.js';
 
 /** The statements that a batch takes. Others, such as CALL, could end its implicit transaction. */
 const PLAIN = /^\s*(insert|update|delete|merge|with|select)\b/i;

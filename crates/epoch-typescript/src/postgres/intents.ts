@@ -4,6 +4,7 @@
 
 import { Buffer } from 'node:buffer';
 import { createHash } from 'node:crypto';
+import { isTaskIntent } from '../attempts/task.js';
 import { type Detail, IntentReused, upgradeStep, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import type { Statement } from './drivers/driver.js';
@@ -59,6 +60,14 @@ export function reused({ scope, intent, payload }: Write, detail: Detail = {}): 
     `retries one statement with other values, give execute a payload that all its tries share ${UPGRADE_STEP}`;
   const error = new IntentReused(message, { reason: 'INTENT_REUSED', scope, intent, ...detail });
   return Object.assign(error, { intent, payload });
+}
+
+/** Makes `statement` the payload of a write that has none. A task's attempts may differ in their values. */
+export function withStatement(write: Write, statement: Statement): Write {
+  if (write.intent === undefined || isTaskIntent(write.intent)) return write;
+  // A payload lets a retry have other parameters, but not another statement.
+  if (write.payload !== undefined) return { ...write, action: statementDigest({ ...statement, params: [] }) };
+  return { ...write, digest: statementDigest(statement), isDerived: true, action: undefined };
 }
 
 /** Returns the SHA-256 of a statement and its parameters, in hex. Guards store it, so its form must not change. */

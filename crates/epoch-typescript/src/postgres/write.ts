@@ -2,13 +2,10 @@
 
 import { createHash } from 'node:crypto';
 import { isTaskIntent } from '../attempts/task.js';
-import { bytes } from '../bytes.js';
 import { UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { requireStable } from '../step.js';
-import { checkIntent, checkOptions, checkScope, whole } from '../values.js';
-import type { Statement } from './drivers/driver.js';
-import { statementDigest } from './intents.js';
+import { bytes, checkIntent, checkOptions, checkScope, whole } from '../values.js';
 import type { TransactionOptions, WriteOptions } from './types.js';
 
 export const WRITE_OPTIONS = ['intent', 'payload', 'expectedRevision', 'scope'];
@@ -44,14 +41,6 @@ export function checkWrite(lease: Lease, options: WriteOptions): Write {
   // In one attempt, each use of a task's intent is another action.
   if (isTaskIntent(intent)) return { ...write, action: Symbol() };
   return digest === EMPTY_DIGEST ? { ...write, action: digest } : write;
-}
-
-/** Makes `statement` the payload of a write that has none. A task's attempts may differ in their values. */
-export function withStatement(write: Write, statement: Statement): Write {
-  if (write.intent === undefined || isTaskIntent(write.intent)) return write;
-  // A payload lets a retry have other parameters, but not another statement.
-  if (write.payload !== undefined) return { ...write, action: statementDigest({ ...statement, params: [] }) };
-  return { ...write, digest: statementDigest(statement), isDerived: true, action: undefined };
 }
 
 /** Drops a derived payload, so that an intent which was stored without one replays. */

@@ -8,7 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { inspect } from 'node:util';
 import { connect, currentGrant, type Grant, GrantLost, ScopeHeld } from 'epochd';
 import { calculateJwkThumbprint, decodeJwt, decodeProtectedHeader, EmbeddedJWK, jwtVerify } from 'jose';
-import { leaseOf } from '../../src/current.js';
+import { leaseOf } from '../../src/blocks.js';
 import { RAISE_BARRIER } from '../../src/lease.js';
 import { Nodes, until } from '../support/cluster.js';
 import { client, endpoints, lossOf, nodes, queued, sessionsOf, stateOf } from './stage.js';
