@@ -33,11 +33,11 @@ export function enterBlock(grant: BlockGrant, context: readonly BlockGrant[]): (
 }
 
 export function hasRunningBlock(grant: BlockGrant): boolean {
-  return [...running].some((block) => block.grant === grant);
+  return running.values().some((block) => block.grant === grant);
 }
 
 export function mayBeAnotherJob(context: readonly BlockGrant[]): boolean {
-  return haveJobsOverlapped || [...running].some(({ grant }) => !context.includes(grant));
+  return haveJobsOverlapped || running.values().some(({ grant }) => !context.includes(grant));
 }
 
 /** Whether even a look-up by scope may have found another job's grant. */

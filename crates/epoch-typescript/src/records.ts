@@ -117,8 +117,7 @@ export async function changeRecord<T>(hold: Hold, options: PutRecordOptions, val
   hold.signal.throwIfAborted();
   const doubts = { count: 0 };
   const request = { method: value ? 'PUT' : 'DELETE', path: pathOf(hold.scope), body, doubts } as const;
-  const order = orders.get(hold) ?? new RecordOrder(hold.session);
-  orders.set(hold, order);
+  const order = orders.getOrInsertComputed(hold, () => new RecordOrder(hold.session));
   const answer = order.write<RecordChange & { ttl?: string; request_id?: number }>(request);
   const change = await answer.catch((error: unknown) => {
     if (doubts.count > 0) hold.recordWrite(intent, false);

@@ -5,7 +5,6 @@
 //
 // A resumed grant has the session of the step that acquired it, so several processes may renew one session.
 
-import { setMaxListeners } from 'node:events';
 import { type Certified, jwtPart } from './certificates.js';
 import { nowMs } from './clock.js';
 import type { Cluster } from './cluster.js';
@@ -71,7 +70,6 @@ export class Session implements Certified {
   ) {
     this.ttlMs = request.ttlMs;
     this.key = request.proof ? new HolderKey() : undefined;
-    setMaxListeners(0, this.#over.signal);
   }
 
   get isOpen(): boolean {

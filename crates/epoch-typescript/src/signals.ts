@@ -15,35 +15,20 @@ export function polling(signal: AbortSignal, poll: () => unknown): AbortSignal {
   return signal;
 }
 
-const listening = new WeakMap<AbortSignal, { actions: Set<() => void>; listener: () => void }>();
-
-/**
- * Calls `action` when `signal` aborts, and returns a function that stops listening. All actions of a signal share
- * one listener, because Node.js warns of a leak when a signal gets more than ten.
- */
+/** Calls `action` when `signal` aborts, and returns a function that stops listening. */
 export function onAbort(signal: AbortSignal, action: () => void): () => void {
-  const known = listening.get(signal);
-  const actions = known?.actions ?? new Set<() => void>();
-  const listener = known?.listener ?? (() => actions.forEach((each) => each()));
-  listening.set(signal, { actions, listener });
-  actions.add(action);
-  signal.addEventListener('abort', listener);
-  return () => {
-    actions.delete(action);
-    if (actions.size === 0) signal.removeEventListener('abort', listener);
-  };
+  signal.addEventListener('abort', action);
+  return () => signal.removeEventListener('abort', action);
 }
 
 /** Runs `work`, but rejects with the signal's reason as soon as `signal` aborts, even if `work` hangs. */
 export async function unlessAborted<T>(signal: AbortSignal | undefined, work: () => T | Promise<T>): Promise<T> {
   if (!signal) return work();
   signal.throwIfAborted();
-  let stopListening = (): void => undefined;
-  const aborted = new Promise<never>((_, reject) => {
-    stopListening = onAbort(signal, () => reject(signal.reason as Error));
-  });
+  const aborted = Promise.withResolvers<never>();
+  const stopListening = onAbort(signal, () => aborted.reject(signal.reason));
   try {
-    return await Promise.race([aborted, (async () => work())()]);
+    return await Promise.race([aborted.promise, Promise.try(work)]);
   } finally {
     stopListening();
   }

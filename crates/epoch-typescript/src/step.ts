@@ -4,7 +4,7 @@
 // side by side share an epoch. When it ends, each of them *follows*: it repeats its request, and gets the current
 // grant if it is still wanted.
 
-import { createHash, randomInt } from 'node:crypto';
+import { hash, randomInt } from 'node:crypto';
 import type { Cluster } from './cluster.js';
 import { AttemptReplaced, EpochError, GrantLost, upgradeStep, UsageError } from './errors.js';
 import type { Handle } from './handle.js';
@@ -105,7 +105,7 @@ export async function releaseAsStep(cluster: Cluster, step: Step): Promise<boole
 
 /** Returns the id of the run that began with the handle's grant. It has the session's public hash, as in epoch-core. */
 export function runIdOf({ sessionId, epoch }: Handle): string {
-  return `${createHash('sha256').update(`epochd session\0${sessionId}`).digest('base64url')}.${epoch}`;
+  return `${hash('sha256', `epochd session\0${sessionId}`, 'base64url')}.${epoch}`;
 }
 
 /** Returns the name that all attempts of the step share. */

@@ -55,7 +55,7 @@ function parseDuration(value: string): number {
 
 export function text(name: string, value: unknown): string {
   if (typeof value !== 'string') throw new UsageError(`${name} must be a string, not ${kindOf(value)}`);
-  if (/\p{Surrogate}/u.test(value)) throw new UsageError(`${name} is not valid Unicode; remove its lone surrogate`);
+  if (!value.isWellFormed()) throw new UsageError(`${name} is not valid Unicode; remove its lone surrogate`);
   return value;
 }
 
@@ -83,20 +83,11 @@ export const checkHolder = (value: unknown): string => checkName('holder', value
 
 export function checkName(name: string, value: unknown, bytesMax: number): string {
   const checked = text(name, value);
-  const length = utf8Length(checked);
+  const { length } = new TextEncoder().encode(checked);
   if (length === 0 || length > bytesMax) throw new UsageError(`${name} has ${length} bytes; give it 1 to ${bytesMax}`);
   const at = checked.search(/\p{Cc}/u);
   if (at >= 0) throw new UsageError(`${name} ${JSON.stringify(checked)} has a control character at ${at}; remove it`);
   return checked;
-}
-
-function utf8Length(value: string): number {
-  let length = 0;
-  for (const character of value) {
-    const code = character.codePointAt(0) ?? 0;
-    length += code < 0x80 ? 1 : code < 0x800 ? 2 : code < 0x10000 ? 3 : 4;
-  }
-  return length;
 }
 
 /** Refuses unknown options, because a misspelt option would silently switch a protection off. */

@@ -1,7 +1,7 @@
 // A task's name, the numbers of its attempts, and the intents that they share.
 
 import { Buffer } from 'node:buffer';
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { UsageError } from '../errors.js';
 import { checkName, whole } from '../values.js';
 
@@ -57,5 +57,5 @@ export function taskName(...parts: string[]): string {
 }
 
 function digest(text: string): string {
-  return createHash('sha256').update(text).digest('hex').slice(0, 32);
+  return hash('sha256', text).slice(0, 32);
 }

@@ -3,7 +3,7 @@
 // A request's grant is chosen once. The transport adds the credentials, because one request can take several round
 // trips. Each round trip needs its own proof, and the grant may be lost between two of them.
 
-import { createHash, randomUUID } from 'node:crypto';
+import { hash, randomUUID } from 'node:crypto';
 import { CallInFlight, type EpochError, fromGateway, GrantLost, UsageError } from '../errors.js';
 import { type BarrierTarget, type Lease, RAISE_BARRIER } from '../lease.js';
 import { Call } from './call.js';
@@ -182,7 +182,7 @@ function withMeta(message: Message, fields: Fields): Message {
 
 function digestOf({ params }: Message): string {
   const call = [params?.name, params?.arguments ?? {}, params?._meta?.['epochd/intent']];
-  return createHash('sha256').update(JSON.stringify(call, sortKeys)).digest('hex');
+  return hash('sha256', JSON.stringify(call, sortKeys));
 }
 
 function sortKeys(_: string, value: unknown): unknown {

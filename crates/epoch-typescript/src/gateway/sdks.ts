@@ -94,7 +94,7 @@ export function clientView(client: SdkClient, members: object): SdkClient {
   // Give the view its own methods, so that a wrapper which one job sets on its view does not affect other jobs.
   for (const name of ['callTool', 'tools']) if (name in ofClass) own[name] = ofClass[name];
   const view = viewOf(client, own);
-  // A resource in the client's cache may be older than the previous holder's last write.
+  // A resource in the client's cache may predate the previous holder's last write.
   const read = ofClass.readResource as (params: unknown, options: object) => unknown;
   own.readResource = (params: unknown, options?: object) =>
     read.call(view, params, { cacheMode: 'refresh', ...options });

@@ -8,7 +8,7 @@ import type { Fields, Tries } from './tries.js';
 const ANSWER_BYTES_MAX = 64 * 1024;
 
 export function parseUrl(url: string, base?: URL): URL | undefined {
-  const parsed = URL.canParse(url, base?.href) ? new URL(url, base) : undefined;
+  const parsed = URL.parse(url, base?.href);
   return parsed && /^https?:$/.test(parsed.protocol) ? parsed : undefined;
 }
 

@@ -22,11 +22,7 @@ export function lossFor(error: unknown): Loss | undefined {
 export class LeaseCell {
   readonly #slots: BigInt64Array;
 
-  constructor(
-    readonly buffer: ArrayBufferLike = typeof SharedArrayBuffer === 'function'
-      ? new SharedArrayBuffer(BYTES)
-      : new ArrayBuffer(BYTES),
-  ) {
+  constructor(readonly buffer = new SharedArrayBuffer(BYTES)) {
     this.#slots = new BigInt64Array(buffer);
   }
 
@@ -86,7 +82,7 @@ export class LeaseCell {
   }
 
   advance(): void {
-    Atomics.add(this.#slots, PROGRESS, BigInt(1));
+    Atomics.add(this.#slots, PROGRESS, 1n);
   }
 
   #load(slot: number): number {

@@ -43,7 +43,6 @@ export function keepThreadReady(): void {
 }
 
 function spawn() {
-  if (typeof SharedArrayBuffer !== 'function') throw new Error('there is no SharedArrayBuffer');
   // Clear Node's options, so that the application's loaders and preloaded modules do not run again in the thread.
   const options = { eval: true, execArgv: [], env: { ...process.env, NODE_OPTIONS: '' }, name: 'epochd' };
   // Avoid `new Worker(...)`, because bundlers treat its argument as a file name.

@@ -1,6 +1,6 @@
 // Manages one session's keepalives: it schedules the next keepalive, builds its content, and handles its answer.
 
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { EpochError } from '../errors.js';
 import { call, type Limits } from '../transport/call.js';
 import type { Gate } from '../transport/gate.js';
@@ -18,7 +18,7 @@ export interface Terms {
   /** Names this renewal. A session has several if steps in one process have resumed its grant. */
   key: number;
   ttlMs: number;
-  cell: ArrayBufferLike;
+  cell: SharedArrayBuffer;
   /**
    * Until this time, a session that waits for its scope reports progress, so that waiting is not taken for a stall.
    */
@@ -227,5 +227,5 @@ export class Renewal implements Listener {
 }
 
 function digest({ scope, epoch }: Held): string {
-  return createHash('sha256').update(`${scope}\0${epoch}`).digest('hex').slice(0, 16);
+  return hash('sha256', `${scope}\0${epoch}`).slice(0, 16);
 }

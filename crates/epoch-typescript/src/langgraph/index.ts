@@ -153,8 +153,8 @@ export class FencedSaver extends PostgresSaver {
     write: (plain: PostgresSaver) => Promise<T>,
     isolationLevel: TransactionOptions['isolationLevel'] = 'read committed',
   ): Promise<T> {
-    let open: (client: pg.PoolClient) => void;
-    const pool = poolWithin(new Promise((resolve) => (open = resolve)));
+    const admission = Promise.withResolvers<pg.PoolClient>();
+    const pool = poolWithin(admission.promise);
     const written = write(new PostgresSaver(pool, this.serde, { schema: this.schema }));
     // Avoid an unhandled rejection: if the admission fails, `written` is never awaited.
     written.catch(() => undefined);
@@ -163,7 +163,7 @@ export class FencedSaver extends PostgresSaver {
     const optionsOf = (scope: string) => ({ scope, [READS_ARE_FENCED]: true });
     return transaction(first.lease, this.database, { ...optionsOf(first.scope), isolationLevel }, async (client) => {
       for (const { lease, scope } of others) await admit(lease, client, optionsOf(scope));
-      open(client);
+      admission.resolve(client);
       return written;
     }).catch(rethrow);
   }

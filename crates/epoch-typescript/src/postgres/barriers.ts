@@ -11,7 +11,7 @@ const raised = new WeakMap<Lease, (Place & { epoch: number })[]>();
 
 /** Call this once the barrier is committed. */
 export function addBarrier(lease: Lease, route: object, epoch: number): void {
-  if (!hasBarrier(lease, route)) raised.set(lease, [...(raised.get(lease) ?? []), { ...placeOf(route), epoch }]);
+  if (!hasBarrier(lease, route)) raised.getOrInsert(lease, []).push({ ...placeOf(route), epoch });
 }
 
 /** Whether `route` is known to lead to a database with a barrier. */

@@ -16,7 +16,7 @@ import { databaseName, placeOf } from './places.js';
 const PAUSE_MS_UNDECIDED = 5000;
 /** The pause after a refusal. The guard's owner may add a pin or a privilege at any time. */
 const PAUSE_MS_REFUSED = 60_000;
-/** The pause after a success. A restore of the database may bring an older bundle back. */
+/** The pause after a success. A restore of the database may bring an earlier bundle back. */
 const PAUSE_MS_DELIVERED = 300_000;
 /** After this many undecided tries, the delivery is reported. */
 const UNDECIDED_TRIES_QUIET = 12;
@@ -131,8 +131,7 @@ export class Courier {
   }
 
   #delivery(chain: ChainDocuments): Attempted {
-    const guards = deliveries.get(chain) ?? new Map<string, Attempted>();
-    deliveries.set(chain, guards);
+    const guards = deliveries.getOrInsertComputed(chain, () => new Map());
     const last = guards.get(this.#key);
     if (last) return last;
     if (guards.size >= GUARDS_MAX) {

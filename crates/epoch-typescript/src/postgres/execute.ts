@@ -108,8 +108,7 @@ async function inBatch(
 }
 
 function inTurn<T>(lease: Lease, db: Database, send: () => Promise<T>): Promise<T> {
-  const pools = latest.get(lease) ?? new WeakMap<Database, Promise<unknown>>();
-  latest.set(lease, pools);
+  const pools = latest.getOrInsertComputed(lease, () => new WeakMap());
   const sent = (pools.get(db) ?? Promise.resolve()).then(send);
   const ended = sent.catch(() => undefined);
   pools.set(db, ended);

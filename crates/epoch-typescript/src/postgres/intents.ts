@@ -3,7 +3,7 @@
 // Invariant: only a replay is refused. A repeat after a rollback is no replay, so it always passes.
 
 import { Buffer } from 'node:buffer';
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { isTaskIntent } from '../attempts/task.js';
 import { type Detail, IntentReused, upgradeStep, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
@@ -21,11 +21,8 @@ type Use = Place & Pick<Write, 'action'>;
 const tables = new WeakMap<object, Map<string, Use[]>>();
 
 function usesOf(lease: Lease, { scope, intent }: Write): Use[] {
-  const table = tables.get(lease.intentUser) ?? new Map<string, Use[]>();
-  tables.set(lease.intentUser, table);
-  const key = JSON.stringify([scope, intent]);
-  const uses = table.get(key) ?? [];
-  table.set(key, uses);
+  const table = tables.getOrInsertComputed(lease.intentUser, () => new Map());
+  const uses = table.getOrInsert(JSON.stringify([scope, intent]), []);
   const [oldest = ''] = table.keys();
   if (table.size > INTENTS_MAX) table.delete(oldest);
   return uses;
@@ -72,7 +69,7 @@ export function withStatement(write: Write, statement: Statement): Write {
 
 /** Returns the SHA-256 of a statement and its parameters, in hex. Guards store it, so its form must not change. */
 export function statementDigest({ sql, params }: Statement): string {
-  return createHash('sha256').update(JSON.stringify([sql, formOf(params, [])])).digest('hex');
+  return hash('sha256', JSON.stringify([sql, formOf(params, [])]));
 }
 
 /** Returns a form of `value` that is equal in every process. `outer` has the objects that contain the value. */

@@ -49,8 +49,7 @@ export function runInside<T>(block: Admitted, work: () => T): T {
 
 export function addAdmitted(transaction: Admitted): void {
   const { lease, watch } = transaction;
-  const open = admitted.get(lease) ?? new Map<Watch, Admitted>();
-  admitted.set(lease, open);
+  const open = admitted.getOrInsertComputed(lease, () => new Map());
   if (open.has(watch)) return;
   open.set(watch, transaction);
   void watch.ended.then(() => open.delete(watch));

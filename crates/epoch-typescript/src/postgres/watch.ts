@@ -12,15 +12,15 @@ const ENDING = /^(commit|end|rollback|abort|prepare\s+transaction)\b/i;
 const watches = new WeakMap<object, Watch>();
 
 export class Watch implements Observer {
+  readonly #ending = Promise.withResolvers<undefined>();
   /** Resolves when the transaction has committed or rolled back, or its connection is closed. */
-  readonly ended: Promise<void>;
+  readonly ended: Promise<void> = this.#ending.promise;
   /** Whether a call to the guard has succeeded. That proves that the watch began before the transaction ended. */
   isConfirmed = false;
   /** Whether the statement that ends the transaction has failed. A COMMIT may have taken effect all the same. */
   hasFailedToEnd = false;
   readonly #identity: object;
   readonly #stopObserving: () => void;
-  #resolveEnded!: () => void;
   /** False once the statement that ends the transaction is sent. The connection may then serve another caller. */
   #isOpen = true;
   #lastCall: Promise<unknown> = Promise.resolve();
@@ -32,14 +32,12 @@ export class Watch implements Observer {
   #lastUse = { endedMs: nowMs() };
 
   static of(connection: Connection): Watch {
-    return watches.get(connection.identity) ?? new Watch(connection);
+    return watches.getOrInsertComputed(connection.identity, () => new Watch(connection));
   }
 
   private constructor(connection: Connection) {
-    this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
     this.#identity = connection.identity;
     this.#stopObserving = connection.observe(this);
-    watches.set(this.#identity, this);
   }
 
   /**
@@ -111,7 +109,7 @@ export class Watch implements Observer {
 
   readonly end = (): void => {
     this.#close();
-    this.#resolveEnded();
+    this.#ending.resolve(undefined);
   };
 
   #close(): void {

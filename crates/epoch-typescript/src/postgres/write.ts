@@ -1,6 +1,6 @@
 // Validates the options of one guarded write.
 
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { isTaskIntent } from '../attempts/task.js';
 import { UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
@@ -10,7 +10,7 @@ import type { TransactionOptions, WriteOptions } from './types.js';
 
 export const WRITE_OPTIONS = ['intent', 'payload', 'expectedRevision', 'scope'];
 const ISOLATION_LEVELS = ['read committed', 'repeatable read', 'serializable'];
-const EMPTY_DIGEST = createHash('sha256').digest('hex');
+const EMPTY_DIGEST = hash('sha256', '');
 /** The key of an option for the package's own writes, whose reads raise the fence. They need no barrier. */
 export const READS_ARE_FENCED: unique symbol = Symbol('epochd.readsAreFenced');
 
@@ -36,7 +36,7 @@ export function checkWrite(lease: Lease, options: WriteOptions): Write {
   }
   checkIntent(intent);
   requireStable(lease, intent);
-  const digest = createHash('sha256').update(bytes('payload', payload ?? '')).digest('hex');
+  const digest = hash('sha256', bytes('payload', payload ?? ''));
   const write = { scope, needsBarrier, intent, payload, expectedRevision, digest };
   // In one attempt, each use of a task's intent is another action.
   if (isTaskIntent(intent)) return { ...write, action: Symbol() };

@@ -8,13 +8,9 @@ const POLL_MS = 10;
 
 /** Returns the step's result, or undefined if the step hangs. The timer keeps the process alive until then. */
 export async function patiently<T>(step: Promise<T>): Promise<T | undefined> {
-  let cancel: (() => void) | undefined;
-  try {
-    const hung = new Promise<undefined>((done) => (cancel = after(PATIENCE_MS, () => done(undefined))));
-    return await Promise.race([step, hung]);
-  } finally {
-    cancel?.();
-  }
+  const hung = Promise.withResolvers<undefined>();
+  const cancel = after(PATIENCE_MS, () => hung.resolve(undefined));
+  return Promise.race([step, hung.promise]).finally(cancel);
 }
 
 /** Returns whether the condition became true in time. */

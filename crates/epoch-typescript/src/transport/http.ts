@@ -1,5 +1,6 @@
 // Performs one HTTP exchange, over the runtime's own sockets or over the user's `fetch`.
 
+import { Buffer } from 'node:buffer';
 import http from 'node:http';
 import https from 'node:https';
 import { nowMs } from '../clock.js';
@@ -56,7 +57,7 @@ export class Sockets implements Http {
   send(url: string, { method, headers, body, signal }: HttpRequest): Promise<HttpResponse> {
     return new Promise((resolve, reject) => {
       signal.throwIfAborted();
-      const agent = this.#agentOf(new URL(url).origin);
+      const agent = this.#agents.getOrInsertComputed(new URL(url).origin, (origin) => this.#newAgent(origin));
       const request = url.startsWith('https:')
         ? https.request(url, { method, headers, agent, ...this.#tls.current() })
         : http.request(url, { method, headers, agent });
@@ -96,7 +97,7 @@ export class Sockets implements Http {
         });
       });
       // Node.js would send the body of a DELETE without its length.
-      if (body !== undefined) request.setHeader('content-length', new TextEncoder().encode(body).length);
+      if (body !== undefined) request.setHeader('content-length', Buffer.byteLength(body));
       request.end(body);
     });
   }
@@ -111,16 +112,11 @@ export class Sockets implements Http {
     for (const agent of this.#agents.values()) agent.destroy();
   }
 
-  #agentOf(origin: string): http.Agent {
-    let agent = this.#agents.get(origin);
-    if (!agent) {
-      const options = { keepAlive: true, timeout: IDLE_MS, ...lookupOption(this.route) };
-      agent = origin.startsWith('https:')
-        ? new https.Agent({ ...options, checkServerIdentity: checkAltNames })
-        : new http.Agent(options);
-      this.#agents.set(origin, agent);
-    }
-    return agent;
+  #newAgent(origin: string): http.Agent {
+    const options = { keepAlive: true, timeout: IDLE_MS, ...lookupOption(this.route) };
+    return origin.startsWith('https:')
+      ? new https.Agent({ ...options, checkServerIdentity: checkAltNames })
+      : new http.Agent(options);
   }
 }
 

@@ -49,7 +49,7 @@ async function resolve(route: Route, host: string): Promise<HostAddress[]> {
   const previous = hosts.get(host);
   // Do not repeat a slow lookup at once: it delays the application's own lookups, and the exit of the process.
   if (previous && Math.abs(Date.now() - previous.atUnixMs) < previous.tookMs) return previous.addresses;
-  const { begunMs, answer } = running.get(host) ?? begin(host);
+  const { begunMs, answer } = running.getOrInsertComputed(host, begin);
   const event = answer.then(
     (addresses) => void hosts.set(host, { addresses, atUnixMs: Date.now(), tookMs: nowMs() - begunMs }),
     // Forget the old addresses: the name may have been removed, and its addresses given to another host.
@@ -60,10 +60,6 @@ async function resolve(route: Route, host: string): Promise<HostAddress[]> {
 }
 
 function begin(host: string) {
-  const asked = new Promise<HostAddress[]>((found, failed) => {
-    dns.lookup(host, { all: true, hints: HINTS }, (error, addresses) => (error ? failed(error) : found(addresses)));
-  });
-  const lookup = { begunMs: nowMs(), answer: asked.finally(() => running.delete(host)) };
-  running.set(host, lookup);
-  return lookup;
+  const asked = dns.promises.lookup(host, { all: true, hints: HINTS });
+  return { begunMs: nowMs(), answer: asked.finally(() => running.delete(host)) };
 }

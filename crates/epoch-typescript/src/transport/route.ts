@@ -32,7 +32,7 @@ export function parseOrigin(endpoint: string, isTls: boolean): string | undefine
   const [, scheme, host, port] = /^(https?:\/\/)?([\w.-]+|\[[\da-f:.]+\])(:\d+)?\/?$/i.exec(endpoint) ?? [];
   if (!host || !(scheme ?? port) || port === ':0') return undefined;
   const url = `${scheme ?? (isTls ? 'https://' : 'http://')}${host}${port ?? ''}`;
-  return URL.canParse(url) ? new URL(url).origin : undefined;
+  return URL.parse(url)?.origin;
 }
 
 /** Whether a token may be sent to `origin`. Plain HTTP is allowed only to the loopback interface. */

@@ -19,7 +19,7 @@ export class Rivals {
   #seenMs = wallMs();
 
   /**
-   * Records a rival's newest bundle, and returns whether it casts doubt on the trust. One that is older than the
+   * Records a rival's newest bundle, and returns whether it casts doubt on the trust. One that ranks below the
    * trusted bundle does not: it has a root key that the cluster has replaced.
    */
   record(rival: Bundle, { bundle }: Trust): boolean {

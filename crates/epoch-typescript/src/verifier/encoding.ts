@@ -1,7 +1,6 @@
-// Base64url without padding, SHA-256, and one-line values as people paste them.
+// Base64url without padding, and one-line values as people paste them.
 
 import { Buffer } from 'node:buffer';
-import { createHash } from 'node:crypto';
 
 export function encode(text: string): string {
   return Buffer.from(text).toString('base64url');
@@ -15,10 +14,6 @@ export function decode(text: string): Buffer | undefined {
 
 export function isBytes32(text: string): boolean {
   return decode(text)?.length === 32;
-}
-
-export function sha256(text: string, encoding: 'base64url' | 'hex'): string {
-  return createHash('sha256').update(text).digest(encoding);
 }
 
 /** Removes a byte-order mark and surrounding white space. `trim` has another idea of white space than Rust has. */

@@ -3,10 +3,10 @@
 // Invariant: a scope's fence never falls, and a write is admitted only under the grant that is at the fence
 // afterwards. Otherwise a paused holder could wake up and overwrite its successor's work.
 
+import { hash } from 'node:crypto';
 import { CertificateInvalid, EpochForked, FenceDamaged, IncarnationVoid, type Refused } from '../errors.js';
 import { Superseded, UsageError } from '../errors.js';
 import { checkOptions, kindOf } from '../values.js';
-import { sha256 } from './encoding.js';
 import { UUID } from './fields.js';
 import { quoted } from './invalid.js';
 
@@ -53,7 +53,7 @@ export function certificateFor(scope: string, fence: Fence): Certificate {
     );
   }
   const { holder, incarnation, epoch, group, term, leader, index, offset, grant } = fence;
-  const owner = sha256(`${group} ${term} ${leader} ${index} ${offset}\n${grant ?? ''}\n${holder ?? ''}`, 'hex');
+  const owner = hash('sha256', `${group} ${term} ${leader} ${index} ${offset}\n${grant ?? ''}\n${holder ?? ''}`);
   const certificate = Object.freeze({ scope, holder, incarnation, epoch });
   fenceTexts.set(certificate, `${incarnation}:${String(epoch).padStart(16, '0')}:${owner.slice(0, 32)}`);
   return certificate;

@@ -1,6 +1,6 @@
 // Follows the cluster's trust bundles from the pins, as epoch-client's `TrustFollower` does.
 //
-// While no node answers, the last bundle stays in use until it expires. A node that offers older bundles than the
+// While no node answers, the last bundle stays in use until it expires. A node that offers earlier bundles than the
 // follower has seen is skipped.
 
 import { randomUUID } from 'node:crypto';

@@ -53,7 +53,7 @@ function readValue(tokens: string[], depth: number): Json {
 
 function readScalar(token: string): Json {
   const value = JSON.parse(token) as null | boolean | number | string;
-  if (typeof value === 'string' && /\p{Surrogate}/u.test(value)) throw new Error('a string has a lone surrogate');
+  if (typeof value === 'string' && !value.isWellFormed()) throw new Error('a string has a lone surrogate');
   if (typeof value !== 'number') return value;
   if (!Number.isFinite(value)) throw new Error('a number is out of range');
   return /^\d+$/.test(token) && Number.isSafeInteger(value) ? value : new OtherNumber(token);

@@ -1,8 +1,7 @@
 // An Ed25519 public key, and its id.
 
 import { Buffer } from 'node:buffer';
-import { createPublicKey, type KeyObject, verify } from 'node:crypto';
-import { sha256 } from './encoding.js';
+import { createPublicKey, hash, type KeyObject, verify } from 'node:crypto';
 
 export class Key {
   /** The `kid`: the key's thumbprint (RFC 7638). */
@@ -12,7 +11,7 @@ export class Key {
 
   /** `x` is any 32 bytes as base64url. If they are no curve point, no signature verifies. */
   constructor(readonly x: string) {
-    this.id = sha256(`{"crv":"Ed25519","kty":"OKP","x":"${x}"}`, 'base64url');
+    this.id = hash('sha256', `{"crv":"Ed25519","kty":"OKP","x":"${x}"}`, 'base64url');
   }
 
   hasSigned(text: string, signature: Uint8Array): boolean {

@@ -1,7 +1,7 @@
 // The pins: a resource's trust anchors. While the cluster's root key is replaced, there are several.
 //
 // Invariant: the list is ordered from the oldest root key to the newest, and only the resource's owner extends it. No
-// signature can tell which of two keys is the newer one, because the older key may be lost or stolen.
+// signature can tell which of two keys is the newer one, because the earlier key may be lost or stolen.
 
 import { isBytes32, trimmed } from './encoding.js';
 import { UUID } from './fields.js';

@@ -1,4 +1,4 @@
-// The trust file, which keeps a restart from rolling back to an older bundle. Its format is that of epoch-client.
+// The trust file, which keeps a restart from rolling back to an earlier bundle. Its format is that of epoch-client.
 
 import { randomUUID } from 'node:crypto';
 import { accessSync, constants, readFileSync, readlinkSync, statSync } from 'node:fs';

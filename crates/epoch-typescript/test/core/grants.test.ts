@@ -213,16 +213,15 @@ describe('grants', { concurrency: true }, () => {
   });
 });
 
-test('many waits share one listener on a signal, which cancels them all', async () => {
+test('one signal cancels many waits, and keeps none of their listeners', async () => {
   const shutdown = new AbortController();
   const { signal } = shutdown;
   await client.withGrant('shared-signal', { signal }, async (g) => {
     assert.equal(getEventListeners(signal, 'abort').length, 0);
     const waits = Array.from({ length: 12 }, () => client.grant(g.scope, { signal, wait: '1m' }));
-    const listeners = getEventListeners(signal, 'abort').length;
     shutdown.abort();
     await Promise.all(waits.map((wait) => assert.rejects(wait, { name: 'AbortError' })));
-    assert.equal(listeners, 1);
+    assert.equal(getEventListeners(signal, 'abort').length, 0);
   });
 });
 

@@ -75,7 +75,7 @@ export async function stuckAttempt(t: TestContext, system: JobSystem, fault?: Fa
 }
 
 /** Worker A hangs before it requests the scope, until B has finished the job. */
-export async function olderAttemptLast(t: TestContext, system: JobSystem, fault?: Fault): Promise<void> {
+export async function lowerAttemptLast(t: TestContext, system: JobSystem, fault?: Fault): Promise<void> {
   const { a, b } = system;
   const row = subject();
   const job = await system.submit(row.id);

@@ -9,7 +9,7 @@ import { client, subject } from '../../postgres/stage.js';
 import { until } from '../../support/cluster.js';
 import { buildEarlierRelease } from '../../support/release.js';
 import { start as startProcess } from '../stage.js';
-import { olderAttemptLast, stuckAttempt } from '../stories.js';
+import { lowerAttemptLast, stuckAttempt } from '../stories.js';
 import { address, HOUR_S, namespace, seconds, service, temporal } from '../temporal.js';
 import { activityPollers, addTask, failureOf, Hang, logged, outcomeOf, pool, resetTo, stateOf, story } from '../workflows.js';
 
@@ -255,6 +255,6 @@ test('a job that is retried across the upgrade has one effect', async (t) => {
   for (const each of [{ a: earlier }, { b: earlier }]) {
     const system = await temporal('time-out', each);
     await stuckAttempt(t, system);
-    await olderAttemptLast(t, system);
+    await lowerAttemptLast(t, system);
   }
 });

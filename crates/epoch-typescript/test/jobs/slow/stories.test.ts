@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { subject } from '../../postgres/stage.js';
 import { bullmq } from '../bullmq.js';
 import { start } from '../stage.js';
-import { leaderKill, olderAttemptLast, stuckAttempt } from '../stories.js';
+import { leaderKill, lowerAttemptLast, stuckAttempt } from '../stories.js';
 import { address, scheduleReport, temporal } from '../temporal.js';
 
 const SYSTEMS = {
@@ -20,8 +20,8 @@ for (const [name, open] of Object.entries(SYSTEMS)) {
     await all.test('so does a later grant', (t) => stuckAttempt(t, system));
     await all.test('also during a leader election', (t) => stuckAttempt(t, system, leaderKill(t)));
     await all.test('also under a new leader', (t) => stuckAttempt(t, system, leaderKill(t, { awaitsElection: true })));
-    await all.test('the older attempt is refused if it asks last', (t) => olderAttemptLast(t, system));
-    await all.test('also after a leader kill', (t) => olderAttemptLast(t, system, leaderKill(t)));
+    await all.test('the lower attempt is refused if it asks last', (t) => lowerAttemptLast(t, system));
+    await all.test('also after a leader kill', (t) => lowerAttemptLast(t, system, leaderKill(t)));
   });
 }
 

@@ -6,7 +6,7 @@ import { subject } from '../../postgres/stage.js';
 import { buildEarlierRelease } from '../../support/release.js';
 import { bullmq } from '../bullmq.js';
 import { mails } from '../stage.js';
-import { type JobSystem, olderAttemptLast, stuckAttempt } from '../stories.js';
+import { type JobSystem, lowerAttemptLast, stuckAttempt } from '../stories.js';
 
 const old = { folder: await buildEarlierRelease() };
 const unique = { variables: { UNIQUE_IDS: 'true' } };
@@ -49,7 +49,7 @@ for (const [name, workers] of Object.entries(REPLACING)) {
     const system = await bullmq('stall', workers);
     await all.test('has one effect', () => retryAfterTheWrite(system));
     await all.test('replaces a stuck attempt', (t) => stuckAttempt(t, system));
-    await all.test('has the older attempt refused if that asks last', (t) => olderAttemptLast(t, system));
+    await all.test('has the lower attempt refused if that asks last', (t) => lowerAttemptLast(t, system));
   });
 }
 
