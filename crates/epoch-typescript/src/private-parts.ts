@@ -21,8 +21,8 @@ const DRIZZLE = { library: 'Drizzle', versions: '0.45' };
 
 const PARTS = {
   /**
-   * pg has no call that sends two statements with one Sync. It exports `Query` and `Connection`, but the package imports
-   * no driver, and so takes both from the client.
+   * pg has no call that sends two statements with one Sync. It exports `Query` and `Connection`, but the package
+   * imports no driver, and so takes both from the client.
    */
   pgBatch: {
     ...PG,

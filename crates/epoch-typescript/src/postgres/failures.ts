@@ -46,7 +46,7 @@ export function translated(error: unknown, schema: string): unknown {
   if (state.startsWith('ZE') && typeof detail === 'string') return refusalOf(JSON.parse(detail) as Detail);
   const install = 'run `epochctl guard install`';
   const message = {
-    '3F000': `the guard is not installed in schema ${schema}; ${install}, or give connect() the guardSchema that it has`,
+    '3F000': `the guard is not installed in schema ${schema}; ${install}, or give connect() its guardSchema`,
     '42883': `the guard in schema ${schema} is missing or outdated; ${install}; ${NEEDS_VERSION}`,
     '42501': 'this role may not use the guard; allow it with `epochctl guard install --writer`',
   }[state];

@@ -2,8 +2,8 @@
 // only a caller that waits for a fetch keeps the process running.
 //
 // Invariant: after the start or a freeze, the trust may be of any age. The follower is then *behind* until a fetch that
-// began afterwards gets answers from a majority of the nodes, or until the cluster counts as down. One failed fetch does
-// not show that, because the network may wake later than the process.
+// began afterwards gets answers from a majority of the nodes, or until the cluster counts as down. One failed fetch
+// does not show that, because the network may wake later than the process.
 
 import { after, nowMs, pause, wallMs } from '../clock.js';
 

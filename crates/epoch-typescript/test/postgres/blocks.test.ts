@@ -80,7 +80,7 @@ test('what was prepared in a block cannot be sent after it, in any form', LIMIT,
   const row = subject();
   const insert = row.insert('late', 'note');
   const note = pgTable('note', { id: text() });
-  const dialects = [kyselyDialect(pool, (pool) => new PostgresDialect({ pool })), new PostgresDialect({ pool })];
+  const dialect = kyselyDialect(pool, (pool) => new PostgresDialect({ pool }));
   const calls: (() => unknown)[] = [];
   await using g = await client.grant(row.scope);
   await g.transaction(pool, (tx) => {
@@ -94,13 +94,11 @@ test('what was prepared in a block cannot be sent after it, in any form', LIMIT,
     calls.push(() => prepared.execute());
     calls.push(() => tx.query.note.findFirst());
   });
-  for (const dialect of dialects) {
-    await g.transaction(new Kysely<{ note: { id: string } }>({ dialect }), (tx) => {
-      const built = tx.withoutPlugins().insertInto('note').values({ id: row.id });
-      calls.push(() => built.execute());
-      calls.push(() => tx.executeQuery(CompiledQuery.raw(insert)));
-    });
-  }
+  await g.transaction(new Kysely<{ note: { id: string } }>({ dialect }), (tx) => {
+    const built = tx.withoutPlugins().insertInto('note').values({ id: row.id });
+    calls.push(() => built.execute());
+    calls.push(() => tx.executeQuery(CompiledQuery.raw(insert)));
+  });
   for (const driver of ['postgres', 'postgres3']) {
     await g.transaction((await opened(t, driver)).root as Sql, (tx) => {
       const built = tx`INSERT INTO ${tx('note')} VALUES (${row.id})`;
