@@ -82,7 +82,8 @@ export class LeaseCell {
   }
 
   advance(): void {
-    Atomics.add(this.#slots, PROGRESS, 1n);
+    // A bundler cannot compile the literal `1n` for a target below ES2020.
+    Atomics.add(this.#slots, PROGRESS, BigInt(1));
   }
 
   #load(slot: number): number {
