@@ -4,6 +4,7 @@
 // could let a late write pass.
 
 import { UsageError } from './errors.js';
+import { hasProperty } from './values.js';
 
 interface Part {
   library: string;
@@ -118,7 +119,7 @@ export function missingPart(name: keyof typeof PARTS, object: unknown): UsageErr
 function hasMember(object: unknown, member: string): boolean {
   let found = object;
   for (const name of member.replace('()', '').split('.')) {
-    if (!(name in Object(found))) return false;
+    if (!hasProperty(found, name)) return false;
     found = (found as Record<string, unknown>)[name];
   }
   return !member.endsWith('()') || typeof found === 'function';
