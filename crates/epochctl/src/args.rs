@@ -4,7 +4,6 @@
 mod attempt_flags;
 mod globals;
 mod grant_flags;
-mod mistakes;
 mod names;
 mod root_key;
 mod session_id;
@@ -14,7 +13,6 @@ mod values;
 pub(crate) use self::attempt_flags::AttemptFlags;
 pub(crate) use self::globals::Globals;
 pub(crate) use self::grant_flags::{AcquireFlags, SignaturesArg};
-pub(crate) use self::mistakes::parse;
 pub(crate) use self::names::{ListedPrefix, remark_if_prefix, remark_if_slip};
 pub(crate) use self::root_key::{RootKeyArg, read_root_key};
 pub(crate) use self::session_id::{Redacted, SessionFlag, SessionPositional};

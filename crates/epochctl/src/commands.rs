@@ -43,7 +43,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _};
 
 pub(crate) use self::guard::git_hook;
-use crate::args::{self, Globals};
+use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::Printer;
 
@@ -61,7 +61,7 @@ impl CtlArgs {
     /// Parses `line`, whose first word is the program's name, and this process's environment.
     pub(crate) fn read(line: &[OsString]) -> Result<Self, clap::Error> {
         let epochctl = help::grouped(without_empty_variables(Self::command()));
-        let mut parsed = Self::from_arg_matches(&args::parse(&epochctl, line)?)?;
+        let mut parsed = Self::from_arg_matches(&epochctl.try_get_matches_from(line)?)?;
         if parsed.globals.json {
             parsed.globals.printer = Printer::Json;
         }

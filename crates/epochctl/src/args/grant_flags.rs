@@ -5,13 +5,14 @@ use std::time::Duration;
 use super::values::up_to_a_day;
 
 /// How long `--wait` queues if it has no value: the longest wait that a cluster accepts.
-pub(super) const WAIT_WITHOUT_VALUE: &str = "24h";
+const WAIT_WITHOUT_VALUE: &str = "24h";
 
 /// The options that `acquire` and `run` share.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AcquireFlags {
     /// If the scope is held, queue for it, first come, first served. DURATION limits the wait; its
-    /// default and maximum is 24h. Without this flag, the command fails at once.
+    /// default and maximum is 24h. If you omit DURATION, write --wait after the scope. Without this
+    /// flag, the command fails at once.
     #[arg(long, value_parser = up_to_a_day, value_name = "DURATION")]
     #[arg(num_args = 0..=1, default_missing_value = WAIT_WITHOUT_VALUE)]
     pub(crate) wait: Option<Duration>,

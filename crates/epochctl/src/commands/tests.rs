@@ -147,6 +147,7 @@ fn bad_input_is_refused_before_anything_is_sent() {
         "list --limit 0",
         "list a/ --prefix b/",
         "run a/b --holder h --ttl 10s",
+        "run --wait a/b -- true",
         "permission grant app --verbs read",
         "permission grant app --prefix a/ --all --verbs read",
         "permission grant app --prefix= --verbs read",
@@ -234,11 +235,6 @@ fn a_command_that_lists_takes_its_prefix_with_or_without_the_flag() {
             parse(&format!("{command} {prefix}")).unwrap();
         }
     }
-}
-
-#[test]
-fn acquire_takes_its_scope_after_a_wait_without_a_value() {
-    parse(&filled("acquire --wait jobs/7 --session SESSION")).unwrap();
 }
 
 #[test]

@@ -28,7 +28,7 @@ async fn run_needs_only_a_scope_and_its_messages_speak_of_what_was_typed() -> Re
         output.exits(0, &[note])?;
     }
 
-    let waiting = shell.spawn("run --wait jobs/7 -- true")?;
+    let waiting = shell.spawn("run jobs/7 --wait -- true")?;
     let state = shell.until("jobs/7", "waiting", 1).await?;
     let name = text(&state["queue"][0], "holder")?;
     ensure!(name.ends_with(&format!(":{}", waiting.id()?)), "{name}");

@@ -14,7 +14,7 @@ async fn a_usage_error_exits_with_two_names_its_cause_and_repeats_no_session_id(
     // A session id without its last character is malformed, but is still a secret.
     let almost = &SESSION[..SESSION.len() - 1];
     for (line, cause) in [
-        ("", "Hold a scope while a command runs"),
+        ("", "requires a subcommand"),
         ("get a\u{7f}b", "control"),
         ("revoke s --epoch 0", "--epoch"),
         ("session open --holder h", "--ttl"),

@@ -170,7 +170,6 @@ mod tests {
         for (flags, scope, wait_s) in [
             ("jobs/7", "jobs/7", None),
             ("jobs/7 --wait", "jobs/7", day),
-            ("--wait jobs/7", "jobs/7", day),
             ("--wait --json jobs/7", "jobs/7", day),
             ("--wait 10s jobs/7", "jobs/7", Some(10)),
             ("jobs/7 --wait 10s", "jobs/7", Some(10)),
