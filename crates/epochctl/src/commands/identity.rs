@@ -15,7 +15,6 @@ const FILE_BYTES_MAX: usize = 56 << 10;
 pub(crate) enum IdentityCommand {
     /// Add a rule, or replace the rule of this name. A new issuer's keys are fetched by OIDC discovery,
     /// unless you give --keys.
-    #[command(alias = "add")]
     Put(Box<RuleArgs>),
     /// Remove a rule. The tokens that it accepted are refused at once, so their sessions expire.
     Remove {

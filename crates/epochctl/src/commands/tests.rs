@@ -47,7 +47,7 @@ fn every_command_parses() {
         "watch a/b --after 7.1",
         "watch --prefix a/ -o json",
         "watch --prefix=",
-        "history --since -2h --until now --database a --ledger b -- export",
+        "history --since -2h --until now --database a --database b -- export",
         "record put a/b value --session SESSION --epoch 42 --expected-revision 0 --intent i",
         "record put a/b --file f --session SESSION --epoch 42",
         "record put a/b - --session SESSION --epoch 42",

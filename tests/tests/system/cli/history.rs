@@ -86,7 +86,7 @@ async fn one_screen_shows_a_stall_the_takeover_and_the_refused_write() -> Result
         ("-- export", &[], 0),
     ] {
         let found = shell
-            .json(format!("history --ledger r?.db {flags}"))
+            .json(format!("history --database r?.db {flags}"))
             .await?;
         assert_eq!(column(&found["grants"], "holder"), holders, "{flags}");
         assert_eq!(

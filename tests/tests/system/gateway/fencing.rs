@@ -70,7 +70,7 @@ async fn a_late_write_is_refused_and_listed(
         assert!(it["at_ms"].is_u64() && it["message"].is_string(), "{it}");
     }
     assert!(site.run("refusals").await?.stdout.contains(SUPERSEDED.1));
-    let history = ["history", "late", "--ledger", &site.ledger];
+    let history = ["history", "late", "--database", &site.ledger];
     let story = site.cluster.epochctl_ok(&history).await?;
     assert_eq!(story.matches(SUPERSEDED.1).count(), 3, "{story}");
     Ok(())

@@ -20,7 +20,7 @@ const READ_MAX: u64 = 100_000;
 pub(super) struct RefusalSources {
     /// Also show the refusals in a guard's database or a gateway's ledger: a PostgreSQL URL or a SQLite
     /// file. Nothing is written to it. Repeatable.
-    #[arg(long, visible_alias = "ledger", value_name = "URL|FILE")]
+    #[arg(long, value_name = "URL|FILE")]
     database: Vec<String>,
     /// The guard's schema in PostgreSQL.
     #[arg(long, default_value_t, value_name = "NAME")]
