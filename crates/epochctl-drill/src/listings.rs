@@ -12,22 +12,11 @@ use crate::caller::position;
 use crate::load::held;
 use crate::run::Run;
 
-/// The first storage format in which the nodes keep a history of grants.
-const FORMAT: u32 = 3;
-
 /// Records what each node's history lists. If the drill started the cluster (`is_own`), every node
 /// must be reachable and must have pruned nothing.
 pub(crate) async fn record(run: &Run, is_own: bool) -> Result<()> {
     let status = run.client().status().await?;
     let unread = |node, why: String| run.log.record(Event::HistoryUnread { node, why });
-    if status.format < FORMAT {
-        let why = format!(
-            "it needs format {FORMAT}, and the cluster is at format {}",
-            status.format
-        );
-        unread(None, why);
-        return Ok(());
-    }
     // Use only the given endpoints. From this machine, an advertised address may lead to another
     // cluster.
     let mut endpoints = BTreeMap::new();

@@ -162,13 +162,6 @@ impl Drill {
         lock::check_free(client, None).await?;
         cluster.check(client).await?;
         let members = client.members().await?.members;
-        if self.needs == Needs::RestartCommand
-            && members.iter().any(|member| member.process.is_none())
-        {
-            let why =
-                "the leader's version cannot show that a node has restarted: upgrade it first";
-            return Err(NotRun::Unfit(why.to_owned()));
-        }
         let voters = members
             .iter()
             .filter(|member| member.role != "learner")

@@ -94,8 +94,8 @@ pub(crate) async fn observe(client: Client, log: Recorder) {
         for node in &status.nodes {
             let state = match node.state.as_str() {
                 "unheard" => NodeState::Silent,
-                "up" | "" if status.leader == Some(node.id) => NodeState::Leader(status.term),
-                "up" | "" if status.leader.is_some() => NodeState::Follower,
+                "up" if status.leader == Some(node.id) => NodeState::Leader(status.term),
+                "up" if status.leader.is_some() => NodeState::Follower,
                 _ => NodeState::Unready,
             };
             if last.insert(node.id, state) != Some(state) {

@@ -57,8 +57,8 @@ impl CaKind {
     }
 }
 
-/// A CA's entries, as they were read. Read them after the survey, so that they are no older than
-/// what the nodes have.
+/// A CA's entries, as they were read. Read them after the survey, so that they are at least as
+/// recent as what the nodes have.
 #[derive(Debug)]
 pub(crate) struct StoredCa<'a> {
     store: &'a KeyStore,

@@ -17,8 +17,8 @@ use crate::survey::Survey;
 pub(crate) struct LiveCluster {
     pub(crate) client: Client,
     pub(crate) members: Vec<v1::Member>,
-    /// The CAs that the leader trusts, as PEM. The list is empty if the leader runs an older
-    /// version that does not report them.
+    /// The CAs that the leader trusts, as PEM. The list is empty if the nodes use no TLS among
+    /// themselves.
     pub(crate) peer_cas: Vec<String>,
     /// Whether the cluster is open, that is, has no permissions set.
     pub(crate) is_open: bool,

@@ -149,13 +149,13 @@ pub enum Refusal {
     )]
     Clock { difference: String, address: String },
     #[error(
-        "{0} cannot change to a new CA, because it has no ticket, runs an older epochd, or does not \
-         use the files in its tls/ folder: upgrade it, start it with the ticket, and run this again"
+        "{0} cannot change to a new CA, because it has no ticket, or does not use the files in its \
+         tls/ folder: start it with the ticket, and run this again"
     )]
     TakesNoNewCa(String),
     #[error(
-        "{0}, and the node cannot take a new one from this command: upgrade it, start it with the \
-         ticket, and run this again. Or see \"Renew by hand\" in the manual's \"TLS\""
+        "{0}, and the node cannot take a new one from this command: start it with the ticket, and \
+         run this again. Or see \"Renew by hand\" in the manual's \"TLS\""
     )]
     TakesNoRenewal(String),
     #[error(

@@ -52,8 +52,8 @@ impl Run<'_> {
                     "server_ca" if awaits_clients => {}
                     _ => duties.push(format!(
                         "{problem}, and this command cannot renew it: if the CA is your own, replace the \
-                         node's files; otherwise upgrade the nodes, start them with the ticket, put the \
-                         CA's two files into --keys, and run this again"
+                         node's files; otherwise start the nodes with the ticket, put the CA's two files \
+                         into --keys, and run this again"
                     )),
                 }
             }

@@ -25,8 +25,8 @@ pub(crate) struct Peer<'a> {
 }
 
 impl<'a> Peer<'a> {
-    /// Returns `None` if the node has no ticket, is of the first release, or does not prove that it
-    /// has the key of a certificate with its own name.
+    /// Returns `None` if the node has no ticket, or does not prove that it has the key of a
+    /// certificate with its own name.
     pub(crate) fn of(node: &'a RunningNode) -> Option<Self> {
         let identity = node.identity?;
         let described = node.seen.description.as_ref()?.peer.as_ref()?;
@@ -149,7 +149,9 @@ impl Run<'_> {
             }
         } else {
             ca.finish(&next).await?;
-            self.changed("replaced the peer CA: older copies of its two files are void".to_owned());
+            self.changed(
+                "replaced the peer CA: earlier copies of its two files are void".to_owned(),
+            );
         }
         Ok(true)
     }

@@ -6,8 +6,8 @@ mod hosts;
 mod interrupted;
 mod lost;
 mod mistakes;
-mod older;
 mod signers;
+mod stored;
 mod workers;
 mod years;
 

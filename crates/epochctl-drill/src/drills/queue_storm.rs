@@ -160,7 +160,7 @@ pub(super) async fn across_a_snapshot(run: &mut Run, own: &mut OwnCluster) -> Re
     storm.drain(run).await
 }
 
-/// Makes a node purge the log entries that it has applied. A node purges up to the older of its two
+/// Makes a node purge the log entries that it has applied. A node purges up to the earlier of its two
 /// snapshots, and each backup request makes a new snapshot.
 async fn purge_log(own: &OwnCluster, id: u64) -> Result<()> {
     let applied = own.status(id).await?.applied;

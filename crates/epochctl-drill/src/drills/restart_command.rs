@@ -73,7 +73,7 @@ async fn steady(client: &Client) -> Result<Processes> {
         .map(|member| Some((member.id, member.process?)));
     processes
         .collect::<Option<_>>()
-        .context("the leader's version does not report processes")
+        .context("the leader does not report every node's process")
 }
 
 /// Fails unless the cluster confirms that grants go on without `node`.

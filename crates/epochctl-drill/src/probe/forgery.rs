@@ -18,7 +18,7 @@ use crate::own::OwnCluster;
 
 /// How far a forged epoch is ahead: far beyond any rounding, and well within what verifiers allow.
 const AHEAD_MS: u64 = 600_000;
-/// An expired certificate is this much older than the genuine one, whose lifetime is 12 hours.
+/// An expired certificate is issued this much earlier than the genuine one, whose lifetime is 12 hours.
 const EXPIRED_AGE_S: u64 = 13 * 3_600;
 
 /// A genuine certificate, as the pattern for forged ones.

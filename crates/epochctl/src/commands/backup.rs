@@ -11,7 +11,7 @@ use epoch_core::error_chain;
 use epochd_store::snapshot::Backup;
 use serde::Serialize;
 
-use self::source::{behind, most_advanced_node, reach_current_node};
+use self::source::{check_source, most_advanced_node};
 use self::target::BackupTarget;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
@@ -58,12 +58,12 @@ impl BackupCommand {
 /// together with its decoded state, which is several times as large.
 async fn save(cli: &Globals, path: &Path, stale: bool) -> CliResult {
     let target = BackupTarget::open(path)?;
-    let (acknowledged, parts) = if stale {
-        (0, most_advanced_node(cli).await?.stale_backup().await?)
+    let parts = if stale {
+        most_advanced_node(cli).await?.stale_backup().await?
     } else {
         let client = cli.client()?;
-        let acknowledged = reach_current_node(&client, cli.deadline).await?;
-        (acknowledged, client.backup().await?)
+        check_source(&client).await?;
+        client.backup().await?
     };
     let bytes = download(parts).await?;
     let backup = Backup::read(Cursor::new(Arc::clone(&bytes))).map_err(|damage| {
@@ -71,9 +71,6 @@ async fn save(cli: &Globals, path: &Path, stale: bool) -> CliResult {
         CliError::local(message, "nothing was saved: try again")
     })?;
     let status = BackupStatus::of(&backup);
-    if status.index < acknowledged {
-        return Err(behind(status.index, acknowledged));
-    }
     let is_stdout = target.is_stdout();
     target.write(&bytes)?;
     if stale {

@@ -10,7 +10,7 @@ use epoch_proto::v1;
 use self::removal::Removal;
 pub(crate) use self::removal::blame_removed_node;
 pub(crate) use self::status::status;
-pub(crate) use self::view::{best_view, view_at};
+pub(crate) use self::view::{best_view, require_supported, view_at};
 use crate::args::Globals;
 use crate::exit::CliResult;
 use crate::output::{pairs, remark, remark_if_unknown, table};
@@ -46,10 +46,8 @@ pub(crate) enum VersionCommand {
     /// Raise the format, by default by one, once every node can read it (for operators). This cannot be
     /// undone: a program that does not know the new format can no longer read the cluster's data.
     ///
-    /// Format 2 raises the limit of grants from 4 to 8 million. Format 3 adds the verb `metrics`.
-    /// Format 4 ends a large session piece by piece, so that it delays no other session. Format 5
-    /// orders the record writes of a grant, and limits each principal's retried tasks. Format 6
-    /// lets a run's steps resume its grant under new epochs, and keeps all of a record's intents.
+    /// Format 6 lets a run's steps resume its grant under new epochs, and keeps all of a record's
+    /// intents.
     Raise {
         /// Raise the format step by step, up to this format.
         #[arg(long, value_name = "FORMAT", value_parser = clap::value_parser!(u32).range(1..=255))]

@@ -96,8 +96,10 @@ impl ListArgs {
         };
         let all = cli.client()?.list(request).await?;
         if self.delayed && !all.delayed() {
-            let why = "a node of an older version cannot list lock delays; upgrade every node";
-            return Err(CliError::refused(Reason::Unimplemented, why));
+            let message = "the leader runs a version before 0.2.0, which cannot list lock delays";
+            let next_step = "upgrade the cluster (upgrade step \"Stop a cluster older than 0.2.0\" \
+                             in the changelog of 0.3.0)";
+            return Err(CliError::refused(Reason::Unimplemented, message).with_next_step(next_step));
         }
         cli.printer.result(&all, || {
             table(

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use epoch_tests::cluster::{Cluster, number, text};
+use epoch_tests::cluster::{number, text};
 use epoch_tests::command_line::{epochctl, run};
 use epoch_tests::grants::JsonGrant;
 use epoch_tests::report::{Byline, Reports, pinned_guard};
@@ -236,16 +236,11 @@ async fn explain_names_the_signers_and_the_successor_and_trusts_no_altered_claim
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test all"]
-async fn explain_follows_a_grant_through_a_raise_a_rollback_and_a_restore() -> Result<()> {
-    let mut shell = Shell::start(Cluster::init_as(&["--format", "2"])?).await?;
+async fn explain_follows_a_grant_through_a_rollback_and_a_restore() -> Result<()> {
+    let mut shell = Shell::with_nodes(3).await?;
     let kept = JsonGrant::acquire(&shell.http()?, "kept")
         .await?
         .certificate;
-    for line in ["status", "history", &format!("explain {kept}")] {
-        prints(&shell, line, "version raise --to 3").await?;
-    }
-    // The leader must first learn which formats its peers read.
-    eventually!(shell.run("version raise").await?.code == Some(0));
     eventually!(shell.table("status").await?.contains("history since"));
     explained(&shell, &kept, json!([0, true, "matches"])).await?;
 

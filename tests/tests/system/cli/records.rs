@@ -126,19 +126,15 @@ async fn an_idle_cluster_shows_no_expired_record_and_keeps_no_row_of_one_time_jo
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test all"]
-async fn format_3_lists_and_clears_records_and_refuses_the_new_options_by_name() -> Result<()> {
-    let mut shell = Shell::start(Cluster::init_single_as(&["--format", "3"])?).await?;
+async fn records_are_listed_in_pages_and_cleared_unless_their_scope_is_held() -> Result<()> {
+    let mut shell = Shell::with_nodes(1).await?;
     let session = shell.session("a").await?;
     for scope in ["jobs/1", "jobs/2", "jobs/held", "other"] {
         let held = shell.acquire(scope, &session).await?;
         shell.json(format!("record put {scope} {held} x")).await?;
         shell.json(format!("release {scope} {held}")).await?;
     }
-    let held = shell.acquire("jobs/held", &session).await?;
-    let put = format!("record put jobs/held {held} x --ttl 1h");
-    for command in [&*put, "permission limits a --record-bytes 1MiB"] {
-        shell.run(command).await?.exits(1, &["needs format 4"])?;
-    }
+    shell.acquire("jobs/held", &session).await?;
     let first = shell.json("record list --prefix jobs/ --limit 2").await?;
     let rest = format!(
         "--prefix jobs/ --page {}",

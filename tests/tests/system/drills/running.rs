@@ -190,13 +190,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test long"]
     async fn a_drill_says_whose_history_it_could_not_check() -> Result<()> {
-        let mut cluster = Cluster::init_as(&["--format", "2"])?.started().await?;
-        let text = printed(&cluster, &[]).await?;
-        ensure!(text.contains("not checked: it needs format 3"), text);
-
-        cluster
-            .epochctl_ok(&["version", "raise", "--to", "3"])
-            .await?;
+        let mut cluster = Cluster::init()?.started().await?;
         let [leader, follower, _] = cluster.roles().await?;
         let endpoint = &cluster.addresses(follower)?[0];
         let text = printed(&cluster, &["--endpoints", endpoint]).await?;

@@ -64,7 +64,7 @@ impl LocalCluster {
     }
 
     /// Whether the program must be told to make an open cluster, and to keep a backup's tokens. The
-    /// upgrade tests and the bench also launch earlier releases, which refuse those flags.
+    /// upgrade tests and the bench also launch 0.2.0, which refuses those flags.
     fn demands_choices(&self) -> Result<bool> {
         let help = stdout_of(self.epochd().args(["init", "--help"])).context("epochd init")?;
         Ok(String::from_utf8_lossy(&help).contains("--open"))

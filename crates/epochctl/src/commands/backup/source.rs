@@ -1,26 +1,19 @@
 //! Chooses the node from which `backup save` downloads.
 
-use std::time::Duration;
-
 use epoch_client::Client;
 use epoch_proto::v1;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::args::Globals;
+use crate::commands::cluster::require_supported;
 use crate::exit::{CliError, CliResult, UNAVAILABLE};
 
-/// How often to check whether a node has caught up.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Waits until the client's node has applied every write that was acknowledged so far, and returns that
-/// log index.
+/// Fails unless the cluster has a quorum, and the client's node is one that sends a current backup.
 ///
-/// This is done before the backup call for two reasons. A node of an earlier version sends its
-/// state without checking that the state is current. And without a quorum, the backup call would
-/// wait ten minutes, whereas the calls here fail at the deadline.
-pub(super) async fn reach_current_node(client: &Client, deadline: Duration) -> CliResult<u64> {
-    // Every version answers this call only after a quorum has confirmed the leader.
+/// Without a quorum, the backup call would wait ten minutes, whereas the calls here fail at the
+/// deadline.
+pub(super) async fn check_source(client: &Client) -> CliResult {
+    // A node answers this call only after a quorum has confirmed the leader.
     let confirmed = v1::ListPermissionsRequest {
         limit: 1,
         page: None,
@@ -34,23 +27,7 @@ pub(super) async fn reach_current_node(client: &Client, deadline: Duration) -> C
             error => error,
         }
     })?;
-    let last = client.members().await?.last;
-    let ends = Instant::now().checked_add(deadline);
-    loop {
-        let applied = client.status().await?.applied;
-        if applied >= last {
-            return Ok(last);
-        }
-        if ends.is_some_and(|ends| Instant::now() >= ends) {
-            return Err(behind(applied, last));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-pub(super) fn behind(index: u64, acknowledged: u64) -> CliError {
-    let message = format!("the node is at log index {index}, and the leader at {acknowledged}");
-    CliError::unavailable(message, "nothing was saved: try again, or another node")
+    require_supported(&client.status().await?)
 }
 
 /// Returns a client of the endpoint that has applied the most log entries. Finding that endpoint needs

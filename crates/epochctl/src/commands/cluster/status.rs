@@ -10,7 +10,7 @@ use indicatif::BinaryBytes;
 use serde::Serialize;
 
 use super::removal::Removal;
-use super::view::{best_view, newer_view};
+use super::view::{best_view, require_supported};
 use super::wiped::mark_wiped_voters;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
@@ -48,21 +48,15 @@ struct Shown<'a> {
 /// Shows one node's view. Fails if no scope can be acquired through that node.
 pub(crate) async fn status(cli: &Globals) -> CliResult {
     let mut status = best_view(cli).await?;
+    require_supported(&status)?;
     match Removal::of(cli, &status).await {
         Some(removal) => removal.correct(&mut status),
         None => mark_wiped_voters(&mut status).await,
     }
-    let health = match status.health.take() {
-        Some(health) if health.tolerated_failures.is_some() => {
-            // An older node counts voters that this version does not rely on, as with a full disk.
-            let own = health::assess(&status).tolerated_failures;
-            v1::Health {
-                tolerated_failures: health.tolerated_failures.min(own),
-                ..health
-            }
-        }
-        _ => assess_older(cli, &mut status).await,
-    };
+    let mut health = status.health.take().unwrap_or_default();
+    // A node of 0.2.0 counts voters that this version does not rely on, as with a full disk.
+    let own = health::assess(&status).tolerated_failures;
+    health.tolerated_failures = health.tolerated_failures.min(own);
     status.health = Some(health.clone());
     let open = is_open(cli, &status).await;
     let shown = Shown {
@@ -94,36 +88,6 @@ async fn is_open(cli: &Globals, status: &v1::StatusResponse) -> Option<bool> {
     let asking = client.who_am_i(v1::WhoAmIRequest::default());
     let answer = tokio::time::timeout(ACCESS_KNOWN_WITHIN, asking).await;
     Some(answer.ok()?.ok()?.open)
-}
-
-/// Assesses the health of the cluster if the answering node does not report `tolerated_failures`. Such
-/// a node is of an earlier version, and does not know which peers lag. During a rolling upgrade, an
-/// upgraded node is asked which peers lag. If there is no such node, the number of tolerated failures
-/// stays unknown.
-async fn assess_older(cli: &Globals, status: &mut v1::StatusResponse) -> v1::Health {
-    let Some(newer) = newer_view(cli, status).await else {
-        return v1::Health {
-            tolerated_failures: None,
-            ..health::assess(status)
-        };
-    };
-    for seen in newer.nodes {
-        let Some(node) = status.nodes.iter_mut().find(|node| node.id == seen.id) else {
-            continue;
-        };
-        if node.state == "up" {
-            node.state = seen.state;
-        }
-        node.cannot_reach = seen.cannot_reach;
-        node.disks = seen.disks;
-        node.key_missing = seen.key_missing;
-        node.key_too_new = seen.key_too_new;
-    }
-    if newer.not_ready.is_none() {
-        status.bundle = newer.bundle;
-        status.expiring_tokens = newer.expiring_tokens;
-    }
-    health::assess(status)
 }
 
 fn text(status: &v1::StatusResponse, health: &v1::Health, open: Option<bool>) -> String {
@@ -208,16 +172,11 @@ fn facts(status: &v1::StatusResponse, rows_max: usize) -> String {
     // If there is no leader, leave out these rows, because the findings need the room.
     if status.leader.is_some() {
         rows.push(("versions", versions(&status.nodes)));
-        // A node that has applied nothing does not know whether the cluster has a history.
-        if applied > 0 {
-            rows.push(("history", history(status.history.as_ref())));
-        }
     }
     if let Some(history) = status.leader.and(status.history) {
-        rows.push((
-            "history since",
-            times::moment(history.since_ms, epoch_os::clock::unix_ms()),
-        ));
+        let since = times::moment(history.since_ms, epoch_os::clock::unix_ms());
+        rows.push(("history", history_size(&history)));
+        rows.push(("history since", since));
     }
     for dispensable in DISPENSABLE_FACTS {
         if rows.len() > rows_max {
@@ -237,10 +196,7 @@ fn versions(nodes: &[v1::Node]) -> String {
     joined(by_version.into_iter().map(group), "; ")
 }
 
-fn history(history: Option<&v1::HistoryStatus>) -> String {
-    let Some(history) = history else {
-        return "none: upgrade all nodes, `epochctl version raise --to 3`".to_owned();
-    };
+fn history_size(history: &v1::HistoryStatus) -> String {
     let entries = history.entries;
     let size = BinaryBytes(history.bytes);
     let max = BinaryBytes(history.bytes_max);
@@ -280,18 +236,6 @@ fn nodes(nodes: &[v1::Node]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_empty_node_advises_no_upgrade_for_the_history() {
-        for (applied, advises) in [(0, false), (9, true)] {
-            let status = v1::StatusResponse {
-                leader: Some(1),
-                applied,
-                ..v1::StatusResponse::default()
-            };
-            assert_eq!(facts(&status, SCREEN_ROWS).contains("upgrade"), advises);
-        }
-    }
 
     #[test]
     fn three_nodes_with_long_names_and_four_findings_fit_on_one_screen() {

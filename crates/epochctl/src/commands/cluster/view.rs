@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use epoch_client::{Client, Endpoint, Error};
+use epoch_core::Reason;
 use epoch_proto::v1;
-use tokio::task::JoinSet;
 
 use crate::args::Globals;
-use crate::exit::CliResult;
+use crate::exit::{CliError, CliResult};
 
 /// How long to wait for the leader's own view. The wait is short, because followers still name a leader
 /// that has just failed.
@@ -45,34 +45,18 @@ pub(crate) async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
     Ok(status)
 }
 
-/// Returns the status of an endpoint that reports `tolerated_failures` and follows the same leader as
-/// the node that sent `older`.
-pub(super) async fn newer_view(
-    cli: &Globals,
-    older: &v1::StatusResponse,
-) -> Option<v1::StatusResponse> {
-    let leader = older.leader?;
-    let mut views = JoinSet::new();
-    for client in cli
-        .endpoints()
-        .filter_map(|endpoint| cli.connect([endpoint]).ok())
-    {
-        let asking = async move { without_retries(&client).await };
-        views.spawn(tokio::time::timeout(LEADER_ANSWERS_WITHIN, asking));
+/// Fails if the status is from a node before 0.2.0, which reports no tolerated failures. Such a node
+/// does not know which peers lag, and sends a backup without checking that its state is current.
+pub(crate) fn require_supported(status: &v1::StatusResponse) -> CliResult {
+    let health = status.health.as_ref();
+    if health.is_some_and(|health| health.tolerated_failures.is_some()) {
+        return Ok(());
     }
-    while let Some(view) = views.join_next().await {
-        if let Ok(Ok(Ok(view))) = view
-            && (&view.cluster_id, &view.incarnation) == (&older.cluster_id, &older.incarnation)
-            && view.leader == Some(leader)
-            && view
-                .health
-                .as_ref()
-                .is_some_and(|health| health.tolerated_failures.is_some())
-        {
-            return Some(view);
-        }
-    }
-    None
+    let message = format!("node {} runs a version before 0.2.0", status.node);
+    Err(CliError::refused(Reason::Unimplemented, message).with_next_step(
+        "use that node's own epochctl, or upgrade the cluster (upgrade step \"Stop a cluster older \
+         than 0.2.0\" in the changelog of 0.3.0)",
+    ))
 }
 
 /// Returns the status of the node at the client address `address`, if it answers.
@@ -94,5 +78,24 @@ pub(super) async fn without_retries(client: &Client) -> Result<v1::StatusRespons
         biased;
         unreachable = client.unreachable() => Err(unreachable),
         status = client.status() => status,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use epoch_proto::health;
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_reports_no_tolerated_failures_is_refused_with_the_upgrade_step() {
+        let mut status = v1::StatusResponse::default();
+        for health in [None, Some(v1::Health::default())] {
+            status.health = health;
+            let refusal = require_supported(&status).unwrap_err();
+            assert!(refusal.next_step.contains("upgrade step"), "{refusal:?}");
+        }
+        status.health = Some(health::assess(&status));
+        require_supported(&status).unwrap();
     }
 }

@@ -28,11 +28,7 @@ pub(super) async fn mark_wiped_voters(status: &mut v1::StatusResponse) {
     }
     for index in probes.join_all().await.into_iter().flatten() {
         "lost".clone_into(&mut status.nodes[index].state);
-        // A node of an earlier version reports no tolerated failures, and is judged later.
-        let reported = status.health.as_ref();
-        if reported.is_some_and(|health| health.tolerated_failures.is_some()) {
-            status.health = Some(health::assess(status));
-        }
+        status.health = Some(health::assess(status));
     }
 }
 

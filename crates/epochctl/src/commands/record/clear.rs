@@ -1,7 +1,7 @@
 //! `record clear`: deleting the records under a prefix.
 //!
-//! The command acquires each scope, and deletes the record as its holder. So the command works at every
-//! storage format, needs no verb of its own, and never deletes a record that a worker is using.
+//! The command acquires each scope, and deletes the record as its holder. So the command needs no verb
+//! of its own, and never deletes a record that a worker is using.
 
 use std::time::Duration;
 

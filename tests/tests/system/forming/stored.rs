@@ -1,4 +1,4 @@
-//! These tests use a cluster that was created by `epochd init` of an earlier release.
+//! These tests use the stored data folders and keys of a cluster that `epochd init` has created.
 
 use std::fs;
 
