@@ -1,10 +1,14 @@
 //! Converts durations, which are text such as `"10s"` in JSON, and whole milliseconds internally.
 
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::{SpanParser, SpanPrinter};
 use prost_types::Duration;
 use serde::{Deserialize, Deserializer, Serializer, de};
 
 /// Longest accepted duration, in milliseconds: a year. Every field has a tighter limit.
 const DURATION_MS_MAX: u64 = 366 * 24 * 3_600 * 1_000;
+
+const DAY_S: u64 = 86_400;
 
 /// Why a text is not a duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,38 +26,44 @@ pub enum ParseError {
 }
 
 /// Reads a duration as people and programs write it: `10s`, `4.98s`, `1m 30s`, `2 Hours`, `1e-05s`.
-/// Every flag and every JSON field goes through here.
+/// Every flag and every JSON field goes through here. A day has 24 hours.
 ///
 /// # Errors
-/// The text is not a duration, or its unit is `M`.
+/// The text is not a duration, or its unit has no fixed length, as with months and years.
 pub fn parse(text: &str) -> Result<std::time::Duration, ParseError> {
-    let text: String = text.split_whitespace().collect();
-    let mut sum = std::time::Duration::ZERO;
+    let text = text.trim();
     if text == "0" {
-        return Ok(sum);
+        return Ok(std::time::Duration::ZERO);
     }
-    // Use `humantime` only for the units. Its parser refuses more than nine decimals, and panics on
-    // a sum of exactly 2^64 seconds.
-    let mut rest = text.as_str();
-    loop {
-        let starts_unit = |letter: char| letter.is_alphabetic() && !matches!(letter, 'e' | 'E');
-        let (number, after) = rest.split_at(rest.find(starts_unit).ok_or(ParseError::Malformed)?);
-        let unit_end = after.find(|letter: char| !letter.is_alphabetic());
-        let unit;
-        (unit, rest) = after.split_at(unit_end.unwrap_or(after.len()));
-        if unit == "M" {
-            return Err(ParseError::AmbiguousUnit);
-        }
-        let unit = humantime::parse_duration(&format!("1{}", unit.to_lowercase()));
-        let unit = unit.or(Err(ParseError::Malformed))?;
-        let number: f64 = number.parse().or(Err(ParseError::Malformed))?;
-        let part = std::time::Duration::try_from_secs_f64(number * unit.as_secs_f64()).ok();
-        sum = part
-            .and_then(|part| sum.checked_add(part))
-            .ok_or(ParseError::OutOfRange)?;
-        if rest.is_empty() {
-            return Ok(sum);
-        }
+    // Programs print seconds as a float, with any number of digits or an exponent.
+    if let Some(Ok(seconds)) = text.strip_suffix('s').map(str::parse) {
+        return std::time::Duration::try_from_secs_f64(seconds).or(Err(ParseError::OutOfRange));
+    }
+    let mut units = text.split(|letter: char| !letter.is_alphabetic());
+    if units.any(|unit| unit == "M") {
+        return Err(ParseError::AmbiguousUnit);
+    }
+    // jiff would read `1,500ms` as 1.5 ms, and a time of day as a duration.
+    if text.contains([',', ':']) {
+        return Err(ParseError::Malformed);
+    }
+    let span = SpanParser::new().parse_span(text.to_lowercase());
+    let signed = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+    let signed = signed.or(Err(ParseError::Malformed))?;
+    signed.try_into().or(Err(ParseError::OutOfRange))
+}
+
+/// Formats a duration for people, so that [`parse`] reads it back exactly: `1m 30s`, `90d`,
+/// `1d 12h`.
+#[must_use]
+pub fn exact(duration: std::time::Duration) -> String {
+    let days = duration.as_secs() / DAY_S;
+    let rest = std::time::Duration::new(duration.as_secs() % DAY_S, duration.subsec_nanos());
+    let rest_text = SpanPrinter::new().unsigned_duration_to_string(&rest);
+    match days {
+        0 => rest_text,
+        _ if rest.is_zero() => format!("{days}d"),
+        _ => format!("{days}d {rest_text}"),
     }
 }
 
@@ -91,7 +101,7 @@ pub fn from_ms(ms: u64) -> Duration {
 pub fn rough(seconds: u64) -> String {
     let minutes = seconds / 60;
     let hours = seconds / 3_600;
-    let days = seconds / 86_400;
+    let days = seconds / DAY_S;
     match seconds {
         ..60 => format!("{seconds}s"),
         60..3_600 => format!("{minutes}m {}s", seconds % 60),
@@ -119,7 +129,7 @@ pub fn serialize<S: Serializer>(
             let seconds = u64::try_from(duration.seconds).unwrap_or(0);
             let nanos = u32::try_from(duration.nanos).unwrap_or(0).min(999_999_999);
             let duration = std::time::Duration::new(seconds, nanos);
-            serializer.collect_str(&humantime::format_duration(duration))
+            serializer.serialize_str(&exact(duration))
         }
     }
 }
@@ -186,7 +196,7 @@ mod tests {
             ("1h30m", 5_400_000_000),
             ("1.1H", 3_960_000_000),
             ("86400000ms", 86_400_000_000),
-            ("1month", 2_630_016_000_000),
+            ("90days", 7_776_000_000_000),
         ] {
             assert_eq!(parse(text).unwrap().as_micros(), micros, "{text}");
         }
@@ -199,13 +209,18 @@ mod tests {
             ("1h 30M", ParseError::AmbiguousUnit),
             ("-1s", ParseError::OutOfRange),
             ("1e400s", ParseError::OutOfRange),
-            ("18446744073709551615s 1000ms", ParseError::OutOfRange),
+            ("-1m", ParseError::OutOfRange),
+            ("infs", ParseError::OutOfRange),
+            ("18446744073709551615s 1000ms", ParseError::Malformed),
             ("", ParseError::Malformed),
             ("10", ParseError::Malformed),
             ("1m30", ParseError::Malformed),
             ("s", ParseError::Malformed),
-            ("infs", ParseError::Malformed),
-            ("1,5s", ParseError::Malformed),
+            ("1 30m", ParseError::Malformed),
+            ("1,500ms", ParseError::Malformed),
+            ("03:12:00", ParseError::Malformed),
+            ("1month", ParseError::Malformed),
+            ("1y", ParseError::Malformed),
             ("10 parsecs", ParseError::Malformed),
         ] {
             assert_eq!(parse(text), Err(error), "{text}");
@@ -213,11 +228,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_by_the_parser_of_the_first_release() {
+    fn an_exact_duration_is_read_back() {
+        for text in ["0s", "250µs", "1m 30s", "1d 12h 5ms", "90d", "400d"] {
+            assert_eq!(exact(parse(text).unwrap()), text);
+        }
+    }
+
+    #[test]
+    fn json_has_only_whole_numbers_with_units() {
         for (ms, text) in [(0, "0s"), (300_000, "300s"), (4_980, "4s 980ms")] {
             let written = serialize(&Some(from_ms(ms)), serde_json::value::Serializer);
             assert_eq!(written.unwrap(), text);
-            assert_eq!(ceil_ms(humantime::parse_duration(text).unwrap()), ms);
         }
     }
 }

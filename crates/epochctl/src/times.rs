@@ -3,7 +3,7 @@
 mod typed;
 
 use std::ops::RangeInclusive;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use epoch_core::{Epoch, epoch_time};
 use epoch_proto::duration;
@@ -27,15 +27,15 @@ pub(crate) fn to_api(given: Duration) -> prost_types::Duration {
 /// Formats a duration from the API, or a dash if there is none.
 pub(crate) fn from_api(given: Option<prost_types::Duration>) -> String {
     let ms = given.as_ref().and_then(duration::to_ms);
-    or_dash(&ms.map(Duration::from_millis).map(human))
+    or_dash(&ms.map(Duration::from_millis).map(duration::exact))
 }
 
 pub(crate) fn human(duration: Duration) -> String {
-    humantime::format_duration(duration).to_string()
+    duration::exact(duration)
 }
 
 pub(crate) fn seconds(seconds: u64) -> String {
-    human(Duration::from_secs(seconds))
+    duration::exact(Duration::from_secs(seconds))
 }
 
 /// Parses an RFC 3339 time into milliseconds since 1970. A space may replace the `T`. A time without an
@@ -65,9 +65,8 @@ pub(crate) fn typed_ms(text: &str) -> Result<RangeInclusive<u64>, String> {
 
 /// Formats a time as RFC 3339, in this machine's zone.
 pub(crate) fn local(ms: u64) -> String {
-    let time = Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(i64::MAX));
-    match time.map(|time| (time, TimeZone::system().to_offset(time))) {
-        Ok((time, offset)) if offset.seconds() != 0 => {
+    match timestamp(ms).map(|time| (time, TimeZone::system().to_offset(time))) {
+        Some((time, offset)) if offset.seconds() != 0 => {
             format!("{:.3}", time.display_with_offset(offset))
         }
         _ => rfc3339(ms),
@@ -75,12 +74,15 @@ pub(crate) fn local(ms: u64) -> String {
 }
 
 pub(crate) fn rfc3339(ms: u64) -> String {
-    // RFC 3339 ends with the year 9999, and the formatter panics beyond it.
-    const LAST_MS: u64 = 253_402_300_799_000;
-    if ms > LAST_MS {
-        return format!("{ms} ms after 1970");
+    match timestamp(ms) {
+        Some(time) => format!("{time:.3}"),
+        None => format!("{ms} ms after 1970"),
     }
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
+}
+
+/// Returns `None` for a time beyond the year 9999, where RFC 3339 ends.
+fn timestamp(ms: u64) -> Option<Timestamp> {
+    Timestamp::from_millisecond(ms.try_into().ok()?).ok()
 }
 
 /// Formats a time in UTC, followed by its distance from `now_ms`.

@@ -1,5 +1,8 @@
 //! Parses times as people type them or paste them from a log. If a text omits the day or the year, the
 //! latest matching time in the past is meant.
+//!
+//! jiff reads each part: the date, the time of day and the zone. This file splits the text into those
+//! parts, and refuses a text that has two readings, where a general parser of dates would pick one.
 
 use std::ops::RangeInclusive;
 
@@ -21,8 +24,8 @@ const UNDATED_DAYS_MAX: usize = 8 * 366;
 const CLOCKS: [&str; 5] = ["%T%.f", "%R", "%I:%M:%S%.f%p", "%I:%M%p", "%I%p"];
 /// The accepted date formats. 01/02/2026 is not among them, because it has two readings.
 const DATES: &str = "|%F|%Y/%m/%d|%b %d|%B %d|%d %b|%d %B|%b %d %Y|%B %d %Y|%d %b %Y|%d %B %Y";
-/// The log format of nginx and HAProxy, and the basic form of ISO 8601.
-const COMPACT: [&str; 2] = ["%d/%b/%Y:%T", "%Y%m%dT%H%M%S"];
+/// The log format of nginx and HAProxy.
+const ACCESS_LOG: &str = "%d/%b/%Y:%T";
 
 /// Returns the range of milliseconds since 1970 that a text covers. For example, 03:12 covers a whole
 /// minute. A text without a zone is read in the zone of `now`.
@@ -44,7 +47,6 @@ type Period = (Timestamp, i64);
 /// Parses Unix time in seconds, milliseconds or nanoseconds: 10, 13 or 19 digits. A number of another
 /// length is more likely a date, a time of day or an epoch.
 fn unix(text: &str) -> Option<Period> {
-    let text = text.trim_start_matches('@');
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let number = whole.parse::<u64>().ok()?;
     fraction.parse::<u64>().ok()?;
@@ -61,32 +63,25 @@ fn ago(text: &str, now: Timestamp) -> Option<Timestamp> {
     if text.eq_ignore_ascii_case("now") {
         return Some(now);
     }
-    let text = text.trim_start_matches("now-").trim_start_matches('-');
+    let text = text.trim_start_matches('-').trim_end_matches("ago");
     // Refuse a bare 0, because it may mean 1970. Also refuse a plus sign, because it means a time in
     // the future.
-    let text =
-        Some(text.trim_end_matches("ago")).filter(|text| *text != "0" && !text.contains('+'))?;
-    // `duration::parse` ignores spaces, and would read `1 30m` as 130 minutes.
-    let words: Vec<_> = text.split_whitespace().collect();
-    let splits_number = |[left, right]: &[&str; 2]| {
-        left.ends_with(char::is_numeric) && right.starts_with(char::is_numeric)
-    };
-    if words.array_windows().any(splits_number) {
+    if text.trim() == "0" || text.contains('+') {
         return None;
     }
     now.checked_sub(duration::parse(text).ok()?).ok()
 }
 
+/// Rewrites a time from a web server's log, so that its date and time are in ISO 8601.
+fn from_access_log(text: &str) -> Option<String> {
+    let (time, length) = BrokenDownTime::parse_prefix(ACCESS_LOG, text).ok()?;
+    let rest = text.get(length..)?;
+    Some(format!("{}{rest}", time.to_datetime().ok()?))
+}
+
 fn on_calendar(text: &str, now: &ZonedDateTime) -> Result<Period, String> {
-    let compact = COMPACT.iter().find_map(|format| {
-        let (time, length) = BrokenDownTime::parse_prefix(format, text).ok()?;
-        Some(format!(
-            "{}{}",
-            time.to_datetime().ok()?,
-            text.get(length..)?
-        ))
-    });
-    let text = compact.as_deref().unwrap_or(text);
+    let rewritten = from_access_log(text);
+    let text = rewritten.as_deref().unwrap_or(text);
     let mut words = words(text);
     // Go prints the zone's abbreviation after its offset.
     if matches!(&words[..], [_date, _time, offset, name] if offset.starts_with(['+', '-'])
@@ -196,10 +191,7 @@ fn words(text: &str) -> Vec<String> {
         }
     }
     let spaced = (spaced + " ").replace(" am ", "am ").replace(" pm ", "pm ");
-    let words = spaced
-        .split_whitespace()
-        .filter(|word| !["at", "@"].contains(word));
-    words.map(str::to_owned).collect()
+    spaced.split_whitespace().map(str::to_owned).collect()
 }
 
 /// Removes the first word that `read` understands.
@@ -314,19 +306,19 @@ mod tests {
 
     #[test]
     fn one_time_is_read_in_many_forms() {
-        let whole = "03:12|3:12|3:12am|3:12 AM|\u{feff} 03:12:00\r\n|today at 03:12|02:12Z|02:12 utc|\
+        let whole = "03:12|3:12|3:12am|3:12 AM|\u{feff} 03:12:00\r\n|today 03:12|02:12Z|02:12 utc|\
             2026-12-30 03:12|2026/12/30 03:12|2026-12-30T03:12|2026-12-29 21:12:00-05|07:42+05:30|\
             2026-12-30 04:12:00 +0200|Wed Dec 30 03:12:00 CET 2026|Wed Dec 30 02:12:00 AM UTC 2026|\
             Wed, 30 Dec 2026 02:12:00 GMT|Dec 30 03:12:00|December 30, 2026 3:12\u{202f}AM|\
             wednesday 03:12|03:12 CET|04:12 (UTC+2)|9:12 pm America/New_York|10h48m|-648m|\
-            now-648m|10 hours 48 minutes ago|1798596720|@1798596720|1798596720000|\
-            30/Dec/2026:02:12:00 +0000|20261230T021200Z|Wed Dec 30 03:12:00 2026|\
+            10 hours 48 minutes ago|1798596720|1798596720000|\
+            30/Dec/2026:02:12:00 +0000|Wed Dec 30 03:12:00 2026|\
             21:12 UTC-05:00|21:12 -0500|2026-12-29T21:12-05:00|2026-12-29 21:12 -05:00|\
             2026-12-29 22:42:00-03:30|2026-12-29 21:12:00 -0500 EST|29/Dec/2026:21:12:00 -0500|\
-            Tue Dec 29 23:12:00 -03 2026|20261229T211200-0500|Wed Dec 30 03:12";
+            Tue Dec 29 23:12:00 -03 2026|Wed Dec 30 03:12";
         let half = "2026-12-30T02:12:00.500Z (10h 47m ago)|2026-12-30 03:12:00.500123+01|\
             2026-12-30 03:12:00,500|1798596720.5|1798596720.500999|1798596720500000000|\
-            30/Dec/2026:03:12:00.500|2026-12-30 02:12:00.5 +0000 UTC|Dec 30, 2026 @ 03:12:00.500|\
+            30/Dec/2026:03:12:00.500|2026-12-30 02:12:00.5 +0000 UTC|\
             2026-12-30T02:12:00.500123456789Z";
         for (forms, time) in [
             (whole, "12-30T02:12:00.000"),
@@ -380,7 +372,8 @@ mod tests {
     fn an_unclear_time_is_refused() {
         let unclear = "|utc|0|0312|20261230|1841763041280001|25:00|13:00pm|03:12 04:12|03:12 CST|\
             01/02/2026|26-12-30|2026-02-30|feb 30|Dec 2026|+2h|5M|99999y|é:é|2026-10-25 02:30|\
-            2026-03-29 02:30|1 30m|Jul 1 03:12 CET|04:12 CEST|Mon Dec 29 03:12";
+            2026-03-29 02:30|1 30m|Jul 1 03:12 CET|04:12 CEST|Mon Dec 29 03:12|\
+            20261230T021200Z|now-2h|@1798596720";
         for text in unclear.split('|') {
             assert_eq!(in_berlin(text, NOW).ok(), None, "{text}");
         }

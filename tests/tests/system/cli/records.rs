@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 
 use anyhow::{Result, ensure};
-use epoch_tests::cluster::{Cluster, array, number};
+use epoch_tests::cluster::{array, number};
 use epoch_tests::command_line::Subprocess;
 use epoch_tests::shell::Shell;
 use epoch_tests::wait;

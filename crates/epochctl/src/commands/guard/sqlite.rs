@@ -12,7 +12,7 @@ use epoch_proto::duration;
 use rusqlite::Connection;
 use serde_json::json;
 
-use super::status::{self, age_text, forgetting_rows};
+use super::status::{self, forgetting_rows};
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::{aligned, remark};
@@ -150,7 +150,7 @@ fn print(
 ) -> CliResult<ExitCode> {
     let retention = SqliteGuard::retention(db).map_err(|error| failed(file, &error))?;
     let cluster = SqliteGuard::cluster(db).map_err(|error| failed(file, &error))?;
-    let intent_age = age_text(duration::ceil_ms(retention.intent_age));
+    let intent_age = duration::exact(retention.intent_age);
     let forgetting: Vec<_> = retention.forgetting.into_iter().map(|rule| {
         let floor = rule.floor.map(|(incarnation, epoch)| json!({"incarnation": incarnation, "epoch": epoch}));
         json!({"prefix": rule.prefix, "after_ms": rule.after.map(duration::ceil_ms), "floor": floor})

@@ -20,7 +20,6 @@ use crate::times;
 /// How long to wait for a cluster that is slow, but not known to be unreachable. The wait is short,
 /// because `guard status` must also work without a cluster.
 const CLUSTER_WAIT: Duration = Duration::from_secs(3);
-const DAY_MS: u64 = 86_400_000;
 /// How many fences that are ahead the text names. The JSON has all of them.
 const SHOWN_AHEAD: usize = 20;
 /// The guard's function `problems` has the same text.
@@ -260,22 +259,13 @@ pub(super) fn problem_rows(status: &Value) -> Vec<(&'static str, String)> {
     rows
 }
 
-/// Formats an age in whole days if possible, because the user probably gave it in days. `times::human`
-/// would split 90 days into months and hours.
-pub(super) fn age_text(ms: u64) -> String {
-    match ms % DAY_MS {
-        0 => format!("{}d", ms / DAY_MS),
-        _ => times::human(Duration::from_millis(ms)),
-    }
-}
-
 /// Returns the status rows of one prefix. The prefix has a rule for forgetting scopes, a floor, or
 /// both.
 pub(super) fn forgetting_rows(entry: &Value) -> Vec<(&'static str, String)> {
     let prefix = cell(&entry["prefix"]);
     let mut rows = Vec::new();
     if let Some(ms) = entry["after_ms"].as_u64() {
-        let after = age_text(ms);
+        let after = times::human(Duration::from_millis(ms));
         rows.push(("forgets", format!("{prefix} after {after}")));
     }
     if let Some(epoch) = entry["floor"]["epoch"].as_u64() {
