@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use epoch_client::Client;
-use epoch_core::{Bundle, Pin, Pins, SignedBundle, StatementError, Trust, without_bom};
+use epoch_core::{Bundle, Pin, Pins, SignedBundle, StatementError, Trust};
 use serde::{Deserialize, Serialize};
 
 use crate::args::Globals;
@@ -61,14 +61,13 @@ impl SuppliedChain {
         Self::parse(&files::read_named(given, "chain", CHAIN_BYTES_MAX)?)
     }
 
-    pub(crate) fn parse(document: &[u8]) -> CliResult<Self> {
+    pub(crate) fn parse(document: &str) -> CliResult<Self> {
         if document.len() > CHAIN_BYTES_MAX {
             return Err(malformed(format!(
                 "it has more than {CHAIN_BYTES_MAX} bytes"
             )));
         }
-        let document: ChainDocument =
-            serde_json::from_slice(without_bom(document)).map_err(malformed)?;
+        let document: ChainDocument = serde_json::from_str(document).map_err(malformed)?;
         let bundles = document
             .bundles
             .iter()
@@ -176,7 +175,7 @@ mod tests {
             statements,
         };
         let printed = |after| serde_json::to_string(&chain.document(after)).unwrap();
-        let parse = |text: &str| SuppliedChain::parse(text.as_bytes());
+        let parse = SuppliedChain::parse;
         let read = parse(&printed(0)).unwrap();
         assert!(read.bundles == chain.bundles && read.statements == chain.statements);
         assert_eq!(parse(&printed(1)).unwrap().bundles.len(), 1);

@@ -22,27 +22,25 @@ pub(crate) fn read_stdin(what: &str, bytes_max: usize) -> CliResult<Vec<u8>> {
     read(io::stdin(), bytes_max).map_err(|error| unreadable(what, "stdin", &error))
 }
 
-/// Reads text, and converts it to UTF-8. `given` is `-` for stdin, or a file's name with or without `@`
-/// before it.
-pub(crate) fn read_named(given: &str, what: &str, bytes_max: usize) -> CliResult<Vec<u8>> {
+/// Reads text. `given` is `-` for stdin, or a file's name with or without `@` before it. Input beyond
+/// a limit is not read, and the result is then longer than `bytes_max`.
+pub(crate) fn read_named(given: &str, what: &str, bytes_max: usize) -> CliResult<String> {
     // The limit allows for UTF-16, with a byte-order mark and a line end.
     let encoded_max = 2 * (bytes_max + 2);
     let (name, bytes) = match given.strip_prefix('@').unwrap_or(given) {
         "-" => ("stdin", read_stdin(what, encoded_max)?),
         file => (file, read_file(Path::new(file), what, encoded_max)?),
     };
-    let text = epoch_core::to_utf8(&bytes).map_err(|error| {
+    let text = epoch_core::decode_text(&bytes).map_err(|error| {
         let message = format!("cannot read the {what} from {name}: {error}");
         CliError::usage(message, "then try again")
     })?;
-    let mut text = text.into_owned();
-    text.truncate(bytes_max + 2);
-    Ok(text)
+    Ok(text.into_owned())
 }
 
 /// Returns `given` itself, or the text of stdin if `given` is `-`, or a file's text if it is `@FILE`.
 pub(crate) fn read_text(given: &str, what: &str, bytes_max: usize) -> CliResult<String> {
-    let bytes = if given == "-" || given.starts_with('@') {
+    let text = if given == "-" || given.starts_with('@') {
         read_named(given, what, bytes_max)?
     } else if given.len() < 256 && Path::new(given).is_file() {
         // Signed texts are hundreds of bytes long. So if the argument is short and is a file's name,
@@ -52,8 +50,6 @@ pub(crate) fn read_text(given: &str, what: &str, bytes_max: usize) -> CliResult<
     } else {
         given.into()
     };
-    let not_text = |_| CliError::usage(format!("the {what} is not text"), "check it");
-    let text = String::from_utf8(bytes).map_err(not_text)?;
     Ok(epoch_core::trimmed(&text).to_owned())
 }
 
@@ -136,8 +132,8 @@ mod tests {
 
     #[test]
     fn reads_are_bounded() {
-        assert_eq!(read_named("/dev/zero", "key", 10).unwrap().len(), 12);
-        assert_eq!(read_text("@/dev/zero", "key", 10).unwrap().len(), 12);
+        assert_eq!(read_named("/dev/zero", "key", 10).unwrap().len(), 26);
+        assert_eq!(read_text("@/dev/zero", "key", 10).unwrap().len(), 26);
         assert_eq!(read_text(" a\n", "key", 10).unwrap(), "a");
         assert!(read_named("/nowhere/key", "key", 10).is_err());
     }

@@ -21,9 +21,8 @@ pub(crate) fn read(path: &Path) -> CliResult<GrantHandle> {
         let message = format!("cannot use {}: {why}", path.display());
         CliError::usage(message, "give the file that `run --detach` wrote")
     };
-    let text = epoch_core::to_utf8(&bytes).map_err(|error| unusable(&error))?;
-    let handle = String::from_utf8_lossy(&text).parse();
-    handle.map_err(|error| unusable(&error))
+    let text = epoch_core::decode_text(&bytes).map_err(|error| unusable(&error))?;
+    text.parse().map_err(|error| unusable(&error))
 }
 
 /// Fails if [`write`] would fail now. It leaves no file behind.

@@ -74,8 +74,8 @@ fn read_text(path: &Path) -> io::Result<String> {
     if file.limit() == 0 {
         return Err(ErrorKind::FileTooLarge.into());
     }
-    let bytes = epoch_core::to_utf8(&bytes).map_err(io::Error::other)?;
-    String::from_utf8(bytes.into_owned()).map_err(io::Error::other)
+    let text = epoch_core::decode_text(&bytes).map_err(io::Error::other)?;
+    Ok(text.into_owned())
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub(crate) struct RootKeyArg {
 /// Reads the root key from `file`. Errors never quote the file's contents.
 pub(crate) fn read_root_key(file: &str) -> CliResult<RootKey> {
     let content = files::read_named(file, "root key", ROOT_KEY_BYTES_MAX)?;
-    RootKey::from_json(&content).map_err(|error| {
+    RootKey::from_json(content.as_bytes()).map_err(|error| {
         let next_step = "check --root, or restore it from your copy";
         CliError::usage(format!("{file} is not a root key: {error}"), next_step)
     })

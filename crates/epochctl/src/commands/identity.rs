@@ -67,15 +67,15 @@ fn claim(text: &str) -> Result<v1::ClaimMatch, &'static str> {
 }
 
 fn read(file: &str, what: &str) -> CliResult<String> {
-    let bytes = files::read_named(file, what, FILE_BYTES_MAX)?;
-    if bytes.len() > FILE_BYTES_MAX {
+    let text = files::read_named(file, what, FILE_BYTES_MAX)?;
+    if text.len() > FILE_BYTES_MAX {
         let message = format!("the {what} in {file} is longer than {FILE_BYTES_MAX} bytes");
         return Err(CliError::usage(
             message,
             "leave out what the issuer does not use",
         ));
     }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(text)
 }
 
 impl RuleArgs {

@@ -116,8 +116,8 @@ fn read_key(given: &str) -> CliResult<HolderKey> {
         let next_step = "make one with `epochctl holder-key make`";
         CliError::usage(format!("{given} has no holder's key: {why}"), next_step)
     };
-    let document = from_pem(&String::from_utf8_lossy(&content))
-        .ok_or_else(|| refused(&"it is not a private key in PEM (PKCS#8)"))?;
+    let document =
+        from_pem(&content).ok_or_else(|| refused(&"it is not a private key in PEM (PKCS#8)"))?;
     HolderKey::from_pkcs8(&document).map_err(|error| refused(&error))
 }
 

@@ -140,7 +140,7 @@ fn show(cli: &Globals, certificate: &Certificate, now_ms: u64) -> CliResult {
 
 async fn read_key_set(cli: &Globals, given: &str) -> CliResult<KeySet> {
     let document = read_or_fetch(cli, given, "key set", JWKS_BYTES_MAX).await?;
-    KeySet::from_jwks(&document).map_err(|error| {
+    KeySet::from_jwks(document.as_bytes()).map_err(|error| {
         let message = format!("cannot read the key set from {given}: {error}");
         CliError::usage(message, "check --jwks")
     })
@@ -152,7 +152,7 @@ async fn read_or_fetch(
     given: &str,
     what: &str,
     bytes_max: usize,
-) -> CliResult<Vec<u8>> {
+) -> CliResult<String> {
     if !given.starts_with("http://") && !given.starts_with("https://") {
         return files::read_named(given, what, bytes_max);
     }
@@ -183,7 +183,9 @@ async fn read_or_fetch(
             return Err(unavailable(format!("it is longer than {bytes_max} bytes")));
         }
     }
-    Ok(document)
+    let text =
+        epoch_core::decode_text(&document).map_err(|error| unavailable(error.to_string()))?;
+    Ok(text.into_owned())
 }
 
 /// Returns a token's claims without checking its signature. Never use these claims to decide whether to
