@@ -12,13 +12,12 @@
 //! | A gateway | `gateway.rs` |
 //! | PostgreSQL | `postgres.rs`, with its data (`postgres/data.rs`), process (`postgres/daemon.rs`), installation (`postgres/programs.rs`) and pooler (`postgres/pgbouncer.rs`). |
 //! | Waiting for a condition | `wait.rs` |
-//! | The host | Running a program (`command.rs`), free ports (`ports.rs`), data folders (`folder.rs`), a process's state and memory (`procfs.rs`), and what macOS lacks (`platform.rs`). |
+//! | The host | Running a program (`command.rs`), free ports (`ports.rs`), data folders (`folder.rs`), and a process's state and memory (`procfs.rs`). |
 
 mod cluster;
 mod command;
 pub mod folder;
 pub mod gateway;
-mod platform;
 pub mod ports;
 pub mod postgres;
 pub mod procfs;

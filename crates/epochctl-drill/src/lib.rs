@@ -42,6 +42,5 @@ pub mod workers;
 
 pub use drills::{DRILLS, Drill};
 pub use not_run::NotRun;
-pub use probe::UserResource;
 pub use running::RunningCluster;
-pub use settings::{CredentialFile, Settings, Target};
+pub use settings::{CredentialFile, Settings, Target, UserResource};

@@ -6,6 +6,7 @@
 //! Invariant: a question passes only if each of its checks that applies has passed. A check that
 //! cannot find out says what it needs, and the drill's verdict is then partial.
 
+mod checked;
 mod commands;
 mod examiner;
 mod forgery;
@@ -23,9 +24,8 @@ mod stored;
 use anyhow::Result;
 use epoch_lab::Question;
 
-pub use self::commands::UserResource;
+use self::checked::Miss;
 pub(crate) use self::examiner::Examiner;
-use self::examiner::Miss;
 use crate::own::OwnCluster;
 use crate::settings::Settings;
 

@@ -5,11 +5,31 @@ use std::{env, fmt};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::probe::UserResource;
 use crate::recorder::OnStep;
 use crate::running::RunningCluster;
 
 const GATEWAY: &str = "epoch-gateway";
+
+/// A user's resource, as the drill `resource` reaches it. Each command is a shell script.
+#[derive(Debug, Clone)]
+pub struct UserResource {
+    /// Runs the resource's service, or configures the resource and exits.
+    pub start: Option<String>,
+    /// Whether the user has stated that no service is between the commands and the store.
+    pub is_direct: bool,
+    /// Makes one write.
+    pub write: String,
+    /// Prints a scope's value.
+    pub read: String,
+    /// Raises a scope's fence without a write.
+    pub barrier: Option<String>,
+    /// What the resource's scopes begin with.
+    pub prefix: String,
+    /// The audience that the resource demands.
+    pub audience: Option<String>,
+    /// The number of signatures that the resource demands.
+    pub signatures: u32,
+}
 
 /// Where drills run.
 #[derive(Debug, Clone)]

@@ -13,49 +13,18 @@
 
 use std::sync::atomic::Ordering;
 
-use epochd_enrolment::secrets::random_text;
 use epochd_enrolment::{Authority, Certificate, TlsKey};
 
-use crate::KeyStore;
-use crate::entries::{CLIENT_CA, CaEntries, PEER_CA};
+use crate::entries::CaKind;
 use crate::error::{FormError, Result};
 use crate::run::{Event, Run};
+use crate::store::KeyStore;
 
 pub(crate) const DAY_S: u64 = 86_400;
 /// A CA gets a successor this long before it expires, well before `status` warns of the expiry.
 const REPLACE_WITHIN_S: u64 = 365 * DAY_S;
 /// The line before the successor's key. Readers of PEM skip it, and use the first key.
 const NEXT_KEY: &str = "\nThe key of the next CA, which epochctl cluster form is changing to:\n";
-
-/// One of a cluster's two CAs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CaKind {
-    /// The CA by which nodes authenticate each other.
-    Peer,
-    /// The CA by which clients verify the nodes.
-    Server,
-}
-
-impl CaKind {
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Self::Peer => "peer",
-            Self::Server => "server",
-        }
-    }
-
-    fn entries(self) -> CaEntries {
-        match self {
-            Self::Peer => PEER_CA,
-            Self::Server => CLIENT_CA,
-        }
-    }
-
-    /// Returns a name for a new CA. The name is unique, so that one file can hold several CAs.
-    pub(crate) fn new_name(self) -> Result<String> {
-        Ok(format!("epochd {}s {:.8}", self.word(), random_text()?))
-    }
-}
 
 /// A CA's entries, as they were read. Read them after the survey, so that they are at least as
 /// recent as what the nodes have.

@@ -3,11 +3,11 @@
 use std::fmt::Display;
 
 use epoch_core::RootKey;
-use epochd_enrolment::secrets::new_token;
+use epochd_enrolment::secrets::{new_token, random_text};
 use epochd_enrolment::{FormingSecret, Ticket, TlsKey};
 
-use crate::error::{Refusal, Result};
-use crate::{FormError, KeyStore};
+use crate::error::{FormError, Refusal, Result};
+use crate::store::KeyStore;
 
 const SECRET: &str = "forming-secret";
 const TICKET: &str = "ticket";
@@ -34,6 +34,36 @@ pub struct CaEntries {
     pub certificate: &'static str,
     /// The private key.
     pub key: &'static str,
+}
+
+/// One of a cluster's two CAs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CaKind {
+    /// The CA by which nodes authenticate each other.
+    Peer,
+    /// The CA by which clients verify the nodes.
+    Server,
+}
+
+impl CaKind {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Peer => "peer",
+            Self::Server => "server",
+        }
+    }
+
+    pub(crate) fn entries(self) -> CaEntries {
+        match self {
+            Self::Peer => PEER_CA,
+            Self::Server => CLIENT_CA,
+        }
+    }
+
+    /// Returns a name for a new CA. The name is unique, so that one file can hold several CAs.
+    pub(crate) fn new_name(self) -> Result<String> {
+        Ok(format!("epochd {}s {:.8}", self.word(), random_text()?))
+    }
 }
 
 impl KeyStore {

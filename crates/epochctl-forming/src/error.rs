@@ -4,7 +4,7 @@ use epoch_client::ErrorKind;
 use epoch_core::{ClusterId, NodeId, Reason};
 use epochd_enrolment::FIRST_NODES_MAX;
 
-use crate::StoreError;
+use crate::store::StoreError;
 
 pub(crate) type Result<T = ()> = std::result::Result<T, FormError>;
 

@@ -4,9 +4,9 @@
 use epoch_proto::v1::TlsCertificate;
 use epochd_enrolment::Certificate;
 
-use crate::authorities::{CaKind, DAY_S, StoredCa, age_s, left_s};
+use crate::authorities::{DAY_S, StoredCa, age_s, left_s};
 use crate::cluster::LiveCluster;
-use crate::entries::CLIENT_CA;
+use crate::entries::{CLIENT_CA, CaKind};
 use crate::error::{FormError, Refusal, Result};
 use crate::peers::Peer;
 use crate::run::Run;

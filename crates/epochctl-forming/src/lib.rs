@@ -15,7 +15,8 @@
 //!
 //! | File | Holds |
 //! | --- | --- |
-//! | `run.rs`, `error.rs` | The loop, and the order of its steps; why it ends early. |
+//! | `goal.rs`, `run.rs` | What the operator asks for; the state that all steps share. |
+//! | `form.rs`, `error.rs` | The loop, and the order of its steps; why it ends early. |
 //! | `nodes.rs`, `survey.rs` | The calls to one node; what all listed nodes turn out to be. |
 //! | `found.rs` | Forming a new cluster. |
 //! | `servers.rs`, `peers.rs` | The certificates that clients verify, and those between nodes: renewing them, and moving them to a new CA. |
@@ -38,7 +39,9 @@ mod decide;
 pub mod entries;
 mod error;
 mod expiry;
+mod form;
 mod found;
+mod goal;
 mod members;
 mod nodes;
 mod peers;
@@ -51,10 +54,11 @@ mod store;
 mod survey;
 mod workers;
 
-pub use self::authorities::CaKind;
+pub use self::entries::CaKind;
 pub use self::error::{FormError, Refusal};
+pub use self::form::{Formed, form};
+pub use self::goal::{Goal, Worker, WorkerError};
 pub use self::restart::Restarter;
-pub use self::run::{Event, Formed, Goal, form};
+pub use self::run::Event;
 pub use self::signers::SoleSigner;
 pub use self::store::{KeyStore, StoreError};
-pub use self::workers::{Worker, WorkerError};

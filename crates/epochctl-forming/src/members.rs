@@ -6,9 +6,9 @@ use epoch_proto::v1;
 use epochd_enrolment::messages::{Delivery, Identity, MemberKind};
 use epochd_enrolment::{Authority, Certificate};
 
-use crate::authorities::CaKind;
 use crate::cluster::LiveCluster;
 use crate::decide::{MemberStep, Situation, is_learner};
+use crate::entries::CaKind;
 use crate::error::Result;
 use crate::peers::Peer;
 use crate::records::{Binding, Fact};

@@ -7,8 +7,9 @@
 use epochd_enrolment::messages::{Delivery, Identity, PeerDescription};
 use epochd_enrolment::{Authority, Certificate, peer_uri};
 
-use crate::authorities::{CaKind, expires_soon};
+use crate::authorities::expires_soon;
 use crate::cluster::LiveCluster;
+use crate::entries::CaKind;
 use crate::error::{Refusal, Result};
 use crate::nodes::Sighting;
 use crate::run::Run;

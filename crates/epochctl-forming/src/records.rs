@@ -9,8 +9,8 @@ use epochd_enrolment::secrets::hash_of;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::KeyStore;
 use crate::error::Result;
+use crate::store::KeyStore;
 
 const FORMATION: &str = "formation.json";
 const FOUNDING: &str = "formation-bundle.json";

@@ -18,7 +18,8 @@ use self::stateful_set::StatefulSet;
 use crate::entries::{CLIENT_CA, OPERATOR_TOKEN};
 use crate::error::{FormError, Result};
 use crate::nodes::Courier;
-use crate::{Event, KeyStore};
+use crate::run::Event;
+use crate::store::KeyStore;
 
 /// Each inspection takes one call to the API server for each pod.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

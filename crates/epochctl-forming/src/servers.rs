@@ -8,8 +8,8 @@ use epoch_client::Tls;
 use epochd_enrolment::messages::Delivery;
 use epochd_enrolment::{Authority, CERTIFICATE_DAYS, Certificate, HostName};
 
-use crate::authorities::{CaKind, DAY_S, StoredCa, age_s, expires_soon, left_s};
-use crate::entries::CLIENT_CA;
+use crate::authorities::{DAY_S, StoredCa, age_s, expires_soon, left_s};
+use crate::entries::{CLIENT_CA, CaKind};
 use crate::error::{Refusal, Result};
 use crate::nodes::Sighting;
 use crate::run::Run;

@@ -5,8 +5,7 @@ use epochd_enrolment::messages::{Candidate, Identity, Standing};
 use epochd_enrolment::{HostName, host_of};
 use futures::future::join_all;
 
-use crate::authorities::CaKind;
-use crate::entries::{PEER_CA, ROOT_KEY};
+use crate::entries::{CaKind, PEER_CA, ROOT_KEY};
 use crate::error::{FormError, Refusal, Result};
 use crate::nodes::Sighting;
 use crate::records::{Binding, Fact};

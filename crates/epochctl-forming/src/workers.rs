@@ -2,15 +2,14 @@
 //! what an operator has taken away. If a worker's prefix is narrowed, the wider permission that an
 //! earlier run gave is taken back.
 
-use std::str::FromStr;
-
 use epoch_client::Client;
-use epoch_core::{Principal, Reason};
+use epoch_core::Reason;
 use epoch_proto::v1;
 use epochd_enrolment::secrets::hash_of;
 
 use crate::entries::OPERATOR_TOKEN;
 use crate::error::{Refusal, Result};
+use crate::goal::Worker;
 use crate::records::Fact;
 use crate::run::{Event, Run};
 use crate::survey::Survey;
@@ -18,75 +17,6 @@ use crate::survey::Survey;
 const TOKEN_LABEL: &str = "form";
 const OPERATOR_VERBS: [&str; 3] = ["operate", "read", "revoke"];
 const VERBS: [&str; 2] = ["acquire", "read"];
-/// The longest key of a Kubernetes Secret. File names may have 255 bytes.
-const ENTRY_BYTES_MAX: usize = 253;
-
-/// A principal that may acquire and read the scopes under a prefix.
-#[derive(Debug, Clone)]
-pub struct Worker {
-    principal: Principal,
-    prefix: String,
-}
-
-/// The reason why a text cannot be parsed as a worker.
-#[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "each message says what its variant means")]
-pub enum WorkerError {
-    #[error("write PRINCIPAL=PREFIX, as in agent=reports/. For all scopes, write 'agent=*'")]
-    Form,
-    #[error("this looks like several workers: give each its own --worker")]
-    Several,
-    #[error(transparent)]
-    Principal(<Principal as FromStr>::Err),
-    #[error("the principal is too long for the name of its token's file")]
-    TooLong,
-    #[error("a prefix has no wildcards: leave out the *")]
-    Wildcard,
-}
-
-impl FromStr for Worker {
-    type Err = WorkerError;
-
-    fn from_str(text: &str) -> std::result::Result<Self, WorkerError> {
-        let (principal, prefix) = text.split_once('=').ok_or(WorkerError::Form)?;
-        let prefix = match prefix.trim() {
-            // Refuse an empty prefix, so that an unset variable does not grant all scopes.
-            "" => return Err(WorkerError::Form),
-            "*" => "",
-            prefix => prefix,
-        };
-        if prefix
-            .split([',', ' '])
-            .skip(1)
-            .any(|part| part.contains('='))
-        {
-            return Err(WorkerError::Several);
-        }
-        let worker = Self {
-            principal: principal.trim().parse().map_err(WorkerError::Principal)?,
-            prefix: prefix.to_owned(),
-        };
-        if worker.prefix.ends_with('*') {
-            return Err(WorkerError::Wildcard);
-        }
-        if worker.token_entry().len() > ENTRY_BYTES_MAX {
-            return Err(WorkerError::TooLong);
-        }
-        Ok(worker)
-    }
-}
-
-impl Worker {
-    /// The key store's entry with the worker's token.
-    pub fn token_entry(&self) -> String {
-        let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b".-".contains(&byte) {
-            true => char::from(byte).to_string(),
-            false => format!("_{byte:02X}"),
-        };
-        let name: String = self.principal.as_str().bytes().map(escape).collect();
-        format!("worker-{name}.token")
-    }
-}
 
 impl Run<'_> {
     /// Turns permissions on in a cluster that `epochd init` has made without an operator.
@@ -337,27 +267,4 @@ async fn principal(client: &Client, name: &str) -> Result<v1::Principal> {
     Ok(known
         .find(|known| known.principal == name)
         .unwrap_or_default())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_principal_never_leads_out_of_the_store_or_to_the_token_of_another() {
-        let entry = |text: &str| text.parse::<Worker>().unwrap().token_entry();
-        assert_eq!(entry(" agent = reports/"), "worker-agent.token");
-        assert_eq!(entry("../a=*"), "worker-.._2Fa.token");
-        assert_eq!(entry(".._2Fa=*"), "worker-.._5F2Fa.token");
-    }
-
-    #[test]
-    fn only_a_lone_star_covers_all_scopes_and_a_list_is_no_prefix() {
-        let prefix = |text: &str| text.parse::<Worker>().unwrap().prefix;
-        assert_eq!(prefix("a=*"), "");
-        assert_eq!(prefix("a=tenant=7/"), "tenant=7/");
-        for text in ["a", "a= ", "=a/", "a=a/*", "a=a/,b=b/", "a=a/ b=b/"] {
-            assert!(text.parse::<Worker>().is_err(), "{text}");
-        }
-    }
 }

@@ -14,13 +14,12 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::instances::{Instance, Instances};
-use super::shell::{self, Shell};
+use super::shell::{self, Shell, excerpt};
 use crate::access::Access;
+use crate::settings::UserResource;
 
 /// How long a write, a read or a barrier may take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
-/// The most characters of a command's output that a finding shows.
-const SHOWN_CHARS_MAX: usize = 400;
 /// The shell's exit codes for a program that cannot be run, and for one that is not found.
 const NOT_RUN: [i32; 2] = [126, 127];
 /// The user's settings that are for another cluster than a private one.
@@ -32,27 +31,6 @@ const CLUSTER_SETTINGS: [&str; 5] = [
     "EPOCHCTL_TOKEN_FILE",
 ];
 const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
-
-/// A user's resource, as the drill `resource` reaches it. Each command is a shell script.
-#[derive(Debug, Clone)]
-pub struct UserResource {
-    /// Runs the resource's service, or configures the resource and exits.
-    pub start: Option<String>,
-    /// Whether the user has stated that no service is between the commands and the store.
-    pub is_direct: bool,
-    /// Makes one write.
-    pub write: String,
-    /// Prints a scope's value.
-    pub read: String,
-    /// Raises a scope's fence without a write.
-    pub barrier: Option<String>,
-    /// What the resource's scopes begin with.
-    pub prefix: String,
-    /// The audience that the resource demands.
-    pub audience: Option<String>,
-    /// The number of signatures that the resource demands.
-    pub signatures: u32,
-}
 
 /// What a writer was told.
 pub(super) struct Reply {
@@ -70,22 +48,6 @@ impl Reply {
             None => "was killed".to_owned(),
         };
         format!("the command {ended}, and printed {}", excerpt(&self.output))
-    }
-}
-
-/// Shortens output to one line. It keeps the beginning, where most programs name an error, and the
-/// end, where a traceback does.
-pub(super) fn excerpt(output: &str) -> String {
-    let words: Vec<_> = output.split_whitespace().collect();
-    let text: Vec<char> = words.join(" ").chars().collect();
-    let half = SHOWN_CHARS_MAX / 2;
-    match text.len() {
-        0 => "nothing".to_owned(),
-        1..=SHOWN_CHARS_MAX => format!("`{}`", String::from_iter(&text)),
-        len => {
-            let [head, tail] = [&text[..half], &text[len - half..]].map(String::from_iter);
-            format!("`{head} … {tail}`")
-        }
     }
 }
 
@@ -249,7 +211,7 @@ mod tests {
         let output = format!("first\r\n{}\n> {certificate}\nlast", "é ".repeat(500));
         let shown = excerpt(&without_certificate(output, &certificate));
         assert!(shown.starts_with("`first é") && shown.ends_with("> h.p.… last`"));
-        assert_eq!(shown.chars().count(), SHOWN_CHARS_MAX + 5);
+        assert_eq!(shown.chars().count(), shell::SHOWN_CHARS_MAX + 5);
         assert_eq!(excerpt(" \n"), "nothing");
     }
 }

@@ -12,13 +12,15 @@ use epoch_core::Scope;
 use epoch_lab::{Event, Finding, Mistake, Outcome, Question};
 use rustix::process::Signal;
 
-use super::commands::{Commands, Reply, UserResource, excerpt};
+use super::checked::{Checked, Miss};
+use super::commands::{Commands, Reply};
 use super::holder::Holder;
 use super::instances::Instance;
+use super::shell::excerpt;
 use crate::access::Access;
 use crate::caller::HeldGrant;
 use crate::recorder::Recorder;
-use crate::settings::Settings;
+use crate::settings::{Settings, UserResource};
 
 /// The TTL of the drill's main session. A killed drill's scopes are free after this time.
 const TTL: Duration = Duration::from_secs(30);
@@ -41,41 +43,6 @@ const SPOIL_ANSWERS: [Mistake; 6] = [
     Mistake::OneKeyTrusted,
     Mistake::RightfulRefused,
 ];
-
-/// Why a check did not pass.
-pub(super) enum Miss {
-    /// The resource is wrong. The text says what the drill saw.
-    Wrong(Mistake, String),
-    /// The resource refused a write that the check only needed as a preparation.
-    Refused(String),
-    /// The drill cannot find out, for this reason. The question then does not pass.
-    Untested(String),
-    /// The check does not apply to this resource, or is only advice.
-    Skipped(String),
-    /// The drill cannot go on.
-    Error(anyhow::Error),
-}
-
-impl Miss {
-    /// The result of a check that a known mistake would decide.
-    pub(super) fn spoiled() -> Self {
-        Self::Untested("another failure would decide this check: mend that one first".to_owned())
-    }
-
-    /// The result of a check that needs the keys or the processes of the drill's own cluster.
-    pub(super) fn needs_own_cluster() -> Self {
-        Self::Untested("this needs a private cluster: run the drill without --cluster".to_owned())
-    }
-}
-
-impl From<anyhow::Error> for Miss {
-    fn from(error: anyhow::Error) -> Self {
-        Self::Error(error)
-    }
-}
-
-/// A check's result. The default type is a remark for the report, which may be empty.
-pub(super) type Checked<T = String> = Result<T, Miss>;
 
 pub(crate) struct Examiner<'a> {
     pub(super) commands: Commands<'a>,

@@ -10,10 +10,10 @@ use epoch_core::{Epoch, Reason, Scope};
 use epoch_proto::duration;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::commands::UserResource;
-use super::examiner::{Checked, Miss};
+use super::checked::{Checked, Miss};
 use crate::access::Access;
 use crate::caller::HeldGrant;
+use crate::settings::UserResource;
 
 pub(super) struct Holder {
     pub(super) client: Client,

@@ -12,8 +12,7 @@ use epoch_lab::RESOURCE_DRILL;
 use rustix::process::Signal;
 use tokio::process::Command;
 
-use super::commands::excerpt;
-use super::shell::{self, Shell};
+use super::shell::{self, Shell, excerpt};
 
 /// Reads, and all requests that name no instance, go to the first one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

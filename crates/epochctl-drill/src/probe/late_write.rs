@@ -6,7 +6,8 @@ use anyhow::Result;
 use epoch_core::Reason;
 use epoch_lab::{Mistake, Question};
 
-use super::examiner::{Checked, Examiner, Miss, refusal_of};
+use super::checked::{Checked, Miss};
+use super::examiner::{Examiner, refusal_of};
 use super::holder::Holder;
 use super::order;
 use crate::caller::HeldGrant;

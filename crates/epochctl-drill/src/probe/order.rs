@@ -6,7 +6,8 @@ use anyhow::Result;
 use epoch_core::Epoch;
 use epoch_lab::{Mistake, Question};
 
-use super::examiner::{Checked, Examiner, Miss};
+use super::checked::{Checked, Miss};
+use super::examiner::Examiner;
 use super::forgery::Pattern;
 use crate::caller::HeldGrant;
 use crate::own::OwnCluster;

@@ -4,7 +4,8 @@ use anyhow::{Context as _, Result};
 use epoch_core::Scope;
 use epoch_lab::{Mistake, Question};
 
-use super::examiner::{Checked, Examiner, Miss, refusal_of};
+use super::checked::{Checked, Miss};
+use super::examiner::{Examiner, refusal_of};
 use super::forgery::Pattern;
 use crate::caller::HeldGrant;
 use crate::own::OwnCluster;

@@ -17,8 +17,9 @@ use futures::future::try_join_all;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::checked::{Checked, Miss};
 use super::commands::Reply;
-use super::examiner::{Checked, Examiner, Miss, refusal_of};
+use super::examiner::{Examiner, refusal_of};
 use super::instances::Instance;
 use super::stored::Spread;
 use crate::caller::HeldGrant;

@@ -8,7 +8,8 @@ use epoch_lab::{Mistake, Question};
 use tempfile::NamedTempFile;
 use tokio::time::{Instant, sleep};
 
-use super::examiner::{Checked, Examiner, Miss};
+use super::checked::{Checked, Miss};
+use super::examiner::Examiner;
 use super::rightful::{READY_WITHIN, RETRY_INTERVAL};
 use crate::caller::HeldGrant;
 use crate::drills::download_backup;

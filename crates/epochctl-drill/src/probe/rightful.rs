@@ -8,7 +8,8 @@ use epoch_lab::{Mistake, Question};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::examiner::{Checked, Examiner, Miss, refusal_of};
+use super::checked::{Checked, Miss};
+use super::examiner::{Examiner, refusal_of};
 use super::forgery::Pattern;
 use super::instances::Instance;
 use crate::caller::{HeldGrant, refusal};

@@ -12,6 +12,8 @@ use tokio::time::{sleep, timeout};
 
 /// The most output of one command that is read.
 const OUTPUT_BYTES_MAX: u64 = 16 << 20;
+/// The most characters of a command's output that a finding shows.
+pub(super) const SHOWN_CHARS_MAX: usize = 400;
 /// How long a resource may take to stop after SIGTERM.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
@@ -100,5 +102,21 @@ impl Shell {
 impl Drop for Shell {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
+    }
+}
+
+/// Shortens output to one line. It keeps the beginning, where most programs name an error, and the
+/// end, where a traceback does.
+pub(super) fn excerpt(output: &str) -> String {
+    let words: Vec<_> = output.split_whitespace().collect();
+    let text: Vec<char> = words.join(" ").chars().collect();
+    let half = SHOWN_CHARS_MAX / 2;
+    match text.len() {
+        0 => "nothing".to_owned(),
+        1..=SHOWN_CHARS_MAX => format!("`{}`", String::from_iter(&text)),
+        len => {
+            let [head, tail] = [&text[..half], &text[len - half..]].map(String::from_iter);
+            format!("`{head} … {tail}`")
+        }
     }
 }

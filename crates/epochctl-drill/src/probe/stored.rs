@@ -8,7 +8,8 @@ use epoch_lab::{Mistake, Question};
 use rustix::process::Signal;
 use tokio::time::{Instant, timeout};
 
-use super::examiner::{Checked, Examiner, Miss, late_write_of, refusal_of};
+use super::checked::{Checked, Miss};
+use super::examiner::{Examiner, late_write_of, refusal_of};
 use super::instances::Instance;
 use super::late_write::Takeover;
 use super::rightful::write_once_ready;

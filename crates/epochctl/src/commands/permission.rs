@@ -1,12 +1,10 @@
 //! `permission`: who may do what, and within which limits.
 
-mod principal;
 mod token;
 
-use epoch_core::Reason;
+use epoch_core::{Principal, Reason};
 use epoch_proto::{parse_size, rough_size, v1};
 
-use self::principal::PrincipalArg;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::{aligned, joined};
@@ -38,6 +36,14 @@ pub(crate) enum PermissionCommand {
     /// Add and remove bearer tokens.
     #[command(subcommand)]
     Token(token::TokenCommand),
+}
+
+// The principal that a `permission` command is about.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PrincipalArg {
+    /// The principal: a name that tokens log in as, or the URI of a client certificate, 1 to 256 bytes.
+    /// The principal's holders must have this name, or begin with this name and a slash.
+    principal: Principal,
 }
 
 /// A principal and its scopes. The scopes must be given, because a default would mean all scopes.

@@ -53,7 +53,7 @@ impl LocalCluster {
     /// instead. The limit leaves room for the node's log messages.
     pub fn fill_disk(&self, id: u64) -> Result<()> {
         let bytes = fs::metadata(self.log_path(id))?.len() + (16 << 10);
-        crate::launcher::platform::limit_file_size(Pid::from_child(self.process(id)?), bytes)
+        limit_file_size(Pid::from_child(self.process(id)?), bytes)
     }
 
     /// Starts a node, without waiting for it.
@@ -155,4 +155,22 @@ impl LocalCluster {
         let process = self.node(id)?.process.as_ref();
         process.with_context(|| format!("node {id} is not running"))
     }
+}
+
+/// Limits the size of the files that another process writes.
+#[cfg(target_os = "linux")]
+fn limit_file_size(process: Pid, bytes: u64) -> Result<()> {
+    use rustix::process::{Resource, Rlimit, prlimit};
+    let limit = Rlimit {
+        current: Some(bytes),
+        maximum: Some(bytes),
+    };
+    prlimit(Some(process), Resource::Fsize, limit)?;
+    Ok(())
+}
+
+/// On macOS, recordings can be checked, but drills do not run.
+#[cfg(target_os = "macos")]
+fn limit_file_size(_process: Pid, _bytes: u64) -> Result<()> {
+    anyhow::bail!("filling a node's disk works only on Linux")
 }

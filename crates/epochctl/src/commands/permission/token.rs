@@ -8,7 +8,7 @@ use epoch_proto::{duration, v1};
 use epochd_enrolment::secrets::{hash_of, new_token};
 use serde_json::json;
 
-use super::principal::PrincipalArg;
+use super::PrincipalArg;
 use crate::args::{Globals, positive, require};
 use crate::escape::shell_word;
 use crate::exit::{CliError, CliResult};

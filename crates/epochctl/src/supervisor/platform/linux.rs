@@ -7,7 +7,7 @@ use std::{env, fs, io};
 
 use rustix::process::{Pid, Signal, getpid, set_child_subreaper};
 
-use super::process::Process;
+use super::Process;
 use super::shell_probe::ignored_by_a_shell;
 
 /// Signals that end a process by default here, but not on every system.

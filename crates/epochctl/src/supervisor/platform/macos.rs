@@ -9,7 +9,7 @@ use std::{env, io};
 use rustix::process::{Pid, Signal, getpid};
 use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System, UpdateKind};
 
-use super::process::Process;
+use super::Process;
 use super::shell_probe::ignored_by_a_shell;
 
 /// Unlike on Linux, IO is not fatal here: it is discarded by default.
