@@ -1,7 +1,7 @@
 //! Converts durations, which are text such as `"10s"` in JSON, and whole milliseconds internally.
 
 use jiff::SpanRelativeTo;
-use jiff::fmt::friendly::{SpanParser, SpanPrinter};
+use jiff::fmt::friendly::{Designator, SpanParser, SpanPrinter};
 use prost_types::Duration;
 use serde::{Deserialize, Deserializer, Serializer, de};
 
@@ -59,7 +59,9 @@ pub fn parse(text: &str) -> Result<std::time::Duration, ParseError> {
 pub fn exact(duration: std::time::Duration) -> String {
     let days = duration.as_secs() / DAY_S;
     let rest = std::time::Duration::new(duration.as_secs() % DAY_S, duration.subsec_nanos());
-    let rest_text = SpanPrinter::new().unsigned_duration_to_string(&rest);
+    // These designators are ASCII: `us`, where the default is `µs`.
+    let printer = SpanPrinter::new().designator(Designator::HumanTime);
+    let rest_text = printer.unsigned_duration_to_string(&rest);
     match days {
         0 => rest_text,
         _ if rest.is_zero() => format!("{days}d"),
@@ -229,7 +231,7 @@ mod tests {
 
     #[test]
     fn an_exact_duration_is_read_back() {
-        for text in ["0s", "250µs", "1m 30s", "1d 12h 5ms", "90d", "400d"] {
+        for text in ["0s", "250us", "1m 30s", "1d 12h 5ms", "90d", "400d"] {
             assert_eq!(exact(parse(text).unwrap()), text);
         }
     }

@@ -18,10 +18,11 @@ mod wiped_disks;
 
 use std::time::Duration;
 
-use crate::launcher::postgres;
 use anyhow::Result;
 use epoch_lab::RESOURCE_DRILL;
 use futures::future::LocalBoxFuture;
+
+use crate::launcher::postgres;
 
 pub(crate) use self::rollbacks::download_backup;
 use crate::own::{OwnCluster, Setup};

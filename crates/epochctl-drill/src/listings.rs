@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::launcher::wait;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, DEADLINE_DEFAULT, Endpoint, Options, Pages, v1};
 use epoch_core::{Epoch, NodeId};
 use epoch_lab::{Event, ListedGrant};
 
 use crate::caller::position;
+use crate::launcher::wait;
 use crate::load::held;
 use crate::run::Run;
 

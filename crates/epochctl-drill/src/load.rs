@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::launcher::wait;
 use anyhow::Result;
 use epoch_client::v1;
 use epoch_core::{Epoch, Reason, Scope};
@@ -15,6 +14,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::caller::{Caller, HeldGrant, RecordedSession, is_outcome_unknown, refusal};
+use crate::launcher::wait;
 use crate::log_watch::LogWatch;
 use crate::workers::{Purpose, Worker, WorkerSession, Workers, Workload};
 

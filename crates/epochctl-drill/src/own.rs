@@ -5,8 +5,6 @@ use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::launcher::proxy::Proxies;
-use crate::launcher::{LocalCluster, wait};
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_client::{Endpoint, v1};
 use epoch_lab::{Event, NodeState};
@@ -15,6 +13,8 @@ use epochctl_forming::KeyStore;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
+use crate::launcher::proxy::Proxies;
+use crate::launcher::{LocalCluster, wait};
 use crate::listings;
 use crate::recorder::Recorder;
 use crate::run::Run;

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use crate::launcher::stdout_of;
 use anyhow::{Result, anyhow};
 use epoch_client::{Client, Options};
 use epoch_lab::{Event, Recording, Start, Verdict};
@@ -14,6 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::access::Access;
 use crate::drills::{Drill, Needs};
+use crate::launcher::stdout_of;
 use crate::listings;
 use crate::lock::{self, Lock};
 use crate::not_run::NotRun;

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use crate::launcher::wait;
 use anyhow::{Context as _, Result};
 use epoch_core::Scope;
 use fastrand::Rng;
@@ -15,6 +14,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+
+use crate::launcher::wait;
 
 /// Once in this many requests, a worker acquires new scopes and keeps them.
 const KEEP_EVERY: u64 = 16;

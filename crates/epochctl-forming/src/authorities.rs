@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 
 use epochd_enrolment::{Authority, Certificate, TlsKey};
 
-use crate::entries::CaKind;
+use crate::entries::{CaEntries, CaKind};
 use crate::error::{FormError, Result};
 use crate::run::{Event, Run};
 use crate::store::KeyStore;

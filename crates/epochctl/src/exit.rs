@@ -4,10 +4,11 @@ mod git;
 
 use std::fmt::Display;
 
-use crate::supervisor::signals::CatchError;
 use epoch_client::{Error, ErrorKind};
 use epoch_core::{Reason, Refusal};
 use epoch_guard::document::Denied;
+
+use crate::supervisor::signals::CatchError;
 
 /// Something failed.
 const ERROR: u8 = 1;

@@ -1,8 +1,7 @@
 //! Cleans up when a signal ends a command that has no signal handling of its own.
 
-use crate::supervisor::signals::CaughtSignals;
-
 use crate::exit::CliResult;
+use crate::supervisor::signals::CaughtSignals;
 
 /// Installs a handler: a terminating signal runs `cleanup` and ends the process, even while the
 /// command's own task is blocked.

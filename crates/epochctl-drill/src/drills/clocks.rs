@@ -1,9 +1,9 @@
 //! In these drills, a node's wall clock is wrong.
 
-use crate::launcher::wait;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::v1::Clock;
 
+use crate::launcher::wait;
 use crate::own::OwnCluster;
 use crate::run::Run;
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::launcher::wait;
 use anyhow::{Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_proto::duration;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
 
+use crate::launcher::wait;
 use crate::load::{TTL, renew};
 use crate::own::OwnCluster;
 use crate::run::Run;

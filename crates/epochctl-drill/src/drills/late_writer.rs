@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use crate::launcher::wait;
 use anyhow::Result;
 use epoch_core::Reason;
 use tokio_util::sync::CancellationToken;
 
+use crate::launcher::wait;
 use crate::load::renew;
 use crate::resource::Resource;
 use crate::run::Run;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::eventually;
-use crate::launcher::wait;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_lab::{Event, NodeState};
 
+use crate::eventually;
+use crate::launcher::wait;
 use crate::load::TTL;
 use crate::own::OwnCluster;
 use crate::run::Run;

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::launcher::proxy::Pass;
-use crate::launcher::wait;
 use anyhow::{Result, ensure};
 use epoch_lab::NodeState;
 use epoch_proto::v1::epoch_service_client::EpochServiceClient;
 use epoch_proto::v1::{self, GetRequest};
 use tokio::time::timeout;
 
+use crate::launcher::proxy::Pass;
+use crate::launcher::wait;
 use crate::own::OwnCluster;
 use crate::run::Run;
 

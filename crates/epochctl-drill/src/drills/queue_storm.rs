@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use crate::eventually;
-use crate::launcher::wait;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_core::{Epoch, Reason, Scope};
@@ -11,6 +9,8 @@ use tokio::task::JoinSet;
 
 use super::maintenance::transfer_to;
 use crate::caller::{Caller, RecordedSession, refusal};
+use crate::eventually;
+use crate::launcher::wait;
 use crate::own::OwnCluster;
 use crate::run::Run;
 

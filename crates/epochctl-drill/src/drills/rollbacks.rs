@@ -4,8 +4,6 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::eventually;
-use crate::launcher::{folder, wait};
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_core::{Cursor, Reason};
@@ -13,6 +11,8 @@ use epoch_lab::{Event, NodeState, RestoredBackup};
 
 use super::maintenance::replace;
 use crate::caller::{HeldGrant, RecordedSession, refusal};
+use crate::eventually;
+use crate::launcher::{folder, wait};
 use crate::listings;
 use crate::load::TTL;
 use crate::log_watch::cursor_now;

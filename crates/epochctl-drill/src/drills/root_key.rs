@@ -3,8 +3,6 @@
 
 use std::path::Path;
 
-use crate::eventually;
-use crate::launcher::wait;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::v1;
 use epoch_core::{Bundle, BundleKey, Pins, Reason, RootKey, SignedBundle, SigningKey};
@@ -13,6 +11,8 @@ use epochd_enrolment::secrets::random;
 
 use super::rollbacks::save;
 use crate::caller::{HeldGrant, RecordedSession};
+use crate::eventually;
+use crate::launcher::wait;
 use crate::listings;
 use crate::own::OwnCluster;
 use crate::resource::Resource;

@@ -4,12 +4,12 @@
 //! The attempts open their sessions in the order 1, 3, 2, 5, 4. No lease runs out, so only a
 //! replacement frees a scope.
 
-use crate::launcher::wait;
 use anyhow::{Result, bail, ensure};
 use epoch_client::v1;
 use epoch_core::{AttemptNumber, Reason, Scope, Task, TaskAttempt};
 
 use crate::caller::{Caller, HeldGrant, RecordedSession, refusal};
+use crate::launcher::wait;
 use crate::own::OwnCluster;
 use crate::resource::Resource;
 use crate::run::Run;

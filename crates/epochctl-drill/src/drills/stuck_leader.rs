@@ -1,12 +1,12 @@
 //! In this drill, the leader's heartbeats get through, but its large log entries do not.
 
-use crate::launcher::proxy::Pass;
-use crate::launcher::wait;
 use anyhow::{Result, ensure};
 use epoch_client::v1;
 use futures::future::try_join_all;
 
 use crate::caller::{HeldGrant, RecordedSession};
+use crate::launcher::proxy::Pass;
+use crate::launcher::wait;
 use crate::own::OwnCluster;
 use crate::run::Run;
 

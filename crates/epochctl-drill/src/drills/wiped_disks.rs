@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::launcher::wait;
 use anyhow::{Result, bail, ensure};
 use epoch_client::v1;
 use epochctl_forming::{Event, Goal, KeyStore, form};
@@ -15,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::maintenance::transfer_to;
+use crate::launcher::wait;
 use crate::own::OwnCluster;
 use crate::run::Run;
 

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use crate::launcher::wait;
 use anyhow::{Context as _, Result};
 use epoch_client::{Client, v1};
 use epoch_core::{Epoch, Reason, Scope};
@@ -13,6 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::checked::{Checked, Miss};
 use crate::access::Access;
 use crate::caller::HeldGrant;
+use crate::launcher::wait;
 use crate::settings::UserResource;
 
 pub(super) struct Holder {

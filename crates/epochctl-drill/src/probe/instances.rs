@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use crate::launcher::ports::Ports;
 use anyhow::{Context as _, Result, bail};
 use epoch_lab::RESOURCE_DRILL;
 use rustix::process::Signal;
 use tokio::process::Command;
 
 use super::shell::{self, Shell, excerpt};
+use crate::launcher::ports::Ports;
 
 /// Reads, and all requests that name no instance, go to the first one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use crate::launcher::gateway::LocalGateway;
 use anyhow::{Context as _, Result, ensure};
 use axum::extract::State;
 use axum::routing::post;
@@ -14,6 +13,7 @@ use tokio::sync::Mutex;
 
 use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};
 use crate::caller::HeldGrant;
+use crate::launcher::gateway::LocalGateway;
 use crate::run::Run;
 
 #[derive(Default)]

@@ -1,7 +1,6 @@
 //! Implements the guarded resource with a private PostgreSQL server. Each operation opens its own
 //! connection.
 
-use crate::launcher::postgres::{LocalPostgres, PostgresOptions};
 use anyhow::Result;
 use epoch_core::{Reason, SignedBundle};
 use epoch_guard::postgres::{PostgresGuard, Schema, Write, WriteError, install_sql};
@@ -9,6 +8,7 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};
 use crate::caller::HeldGrant;
+use crate::launcher::postgres::{LocalPostgres, PostgresOptions};
 use crate::run::Run;
 
 const USER: &str = "drill";

@@ -4,7 +4,6 @@ mod settle;
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::supervisor::signals::CaughtSignals;
 use epoch_client::{Client, Error, ErrorKind};
 use epoch_core::{Reason, RequestId, Scope};
 use epoch_proto::v1;
@@ -16,6 +15,7 @@ use crate::escape::shell_word;
 use crate::exit::{CliError, CliResult};
 use crate::not_granted::Wanted;
 use crate::output::{joined, pairs, remark};
+use crate::supervisor::signals::CaughtSignals;
 use crate::{files, times};
 
 /// How long it may take to cancel an interrupted wait.

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::supervisor::{LeaseDeadline, is_abandoned};
 use serde_json::json;
 
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult, SUPERSEDED};
+use crate::supervisor::{LeaseDeadline, is_abandoned};
 use crate::times;
 
 /// In a command under `run`, check whether it still holds its scope.

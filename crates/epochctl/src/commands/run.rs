@@ -11,9 +11,10 @@ mod steps;
 
 use std::process::ExitCode;
 
-use crate::supervisor::signals::CaughtSignals;
 use epoch_client::Client;
 use epoch_core::Scope;
+
+use crate::supervisor::signals::CaughtSignals;
 
 pub(crate) use self::args::RunArgs;
 use self::command::{interrupted, run_command};

@@ -1,6 +1,5 @@
 //! `watch`: prints grant events, one a line.
 
-use crate::supervisor::signals::CaughtSignals;
 use epoch_client::{Ending, Error, Event, Watched};
 use epoch_core::{Cursor, Reason, Scope};
 use epoch_proto::v1;
@@ -9,6 +8,7 @@ use crate::args::{Globals, remark_if_prefix};
 use crate::escape::shell_word;
 use crate::exit::{CliError, CliResult};
 use crate::output::remark;
+use crate::supervisor::signals::CaughtSignals;
 use crate::times;
 
 #[derive(Debug, clap::Args)]

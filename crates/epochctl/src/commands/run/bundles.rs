@@ -3,11 +3,11 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use crate::supervisor::RunFolder;
 use epoch_client::{Client, Grant};
 use tokio::time::{Instant, sleep};
 
 use crate::chain::SuppliedChain;
+use crate::supervisor::RunFolder;
 
 /// How often the cluster is asked while the certificate stays the same. The command's guards must
 /// also learn that another node's key is retired.

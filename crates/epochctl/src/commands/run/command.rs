@@ -2,8 +2,6 @@
 
 use std::process::ExitCode;
 
-use crate::supervisor::signals::CaughtSignals;
-use crate::supervisor::{GracePeriod, ProcessTree, RunFolder, refresh_certificate, supervise};
 use epoch_client::{Client, Grant};
 
 use super::args::RunArgs;
@@ -13,6 +11,8 @@ use super::session::RELEASE_TIMEOUT;
 use super::{bundles, remarks};
 use crate::exit::{CliError, CliResult};
 use crate::output::remark;
+use crate::supervisor::signals::CaughtSignals;
+use crate::supervisor::{GracePeriod, ProcessTree, RunFolder, refresh_certificate, supervise};
 
 pub(super) async fn run_command(
     args: &RunArgs,

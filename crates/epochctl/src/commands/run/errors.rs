@@ -1,10 +1,10 @@
 //! The errors of `run`. Their exit codes begin at 124, so that they differ from the command's own.
 
-use crate::supervisor::StartError;
 use epoch_client::{Error, ErrorKind, Grant, GrantLoss};
 use epoch_core::Reason;
 
 use crate::exit::{CliError, RUN_CANNOT_EXECUTE, RUN_FAILED, RUN_LOST, RUN_NOT_FOUND};
+use crate::supervisor::StartError;
 
 /// The advice after a loss. A reason's usual advice is to open a session, which `run` does itself.
 const AFTER_LOSS: &str = "the command was stopped; if its work is still needed, run it again";

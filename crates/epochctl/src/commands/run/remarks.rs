@@ -3,10 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use crate::supervisor::{GracePeriod, Intervention};
-
 use crate::args::TTL_MAX;
 use crate::output::remark;
+use crate::supervisor::{GracePeriod, Intervention};
 use crate::{stderr, times};
 
 pub(super) fn intervention(intervention: Intervention) {

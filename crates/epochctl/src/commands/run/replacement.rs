@@ -7,12 +7,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::supervisor::signals::CaughtSignals;
 use epoch_client::{Error, Grant};
 use epoch_core::Reason;
 
 use super::errors::run_failed;
 use crate::exit::{CliError, CliResult, RUN_LOST};
+use crate::supervisor::signals::CaughtSignals;
 
 /// If the command has failed, how long to wait for the cluster to say whether the attempt was replaced.
 /// After a success, `run` waits until the call's deadline.

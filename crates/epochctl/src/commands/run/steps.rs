@@ -6,7 +6,6 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::supervisor::signals::CaughtSignals;
 use epoch_client::{Client, Grant, Step};
 use epoch_core::GrantHandle;
 use tokio::time::timeout;
@@ -18,6 +17,7 @@ use super::remarks;
 use super::session::RELEASE_TIMEOUT;
 use crate::exit::CliResult;
 use crate::handle_file;
+use crate::supervisor::signals::CaughtSignals;
 
 /// Leaves the scope held, and writes the grant's handle to `file`. After an error, the caller must
 /// release the scope.
