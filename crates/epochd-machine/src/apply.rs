@@ -15,11 +15,12 @@ use epochd_history::Appender;
 use crate::map::PREFETCH_KEYS;
 use crate::{
     Applied, AuditAction, Batch, Command, CommandError, CommandResult, EntryId, ForeignLeadership,
-    Format, GrantOrigin, Outcome, State, StateEvent, epoch_rule,
+    GrantOrigin, Outcome, Rule, State, StateEvent, epoch_rule,
 };
 
-/// The most obsolete rows of each kind that one batch removes, so that no batch takes long. From format
-/// 4 on, the limit is raised by the number of rows that the batch's own commands can make obsolete.
+/// The most obsolete rows of each kind that one batch removes, so that no batch takes long. With
+/// [`Rule::PACED_FORGETTING`], the limit is raised by the number of rows that the batch's own
+/// commands can make obsolete.
 const FORGOTTEN_PER_BATCH_MAX: usize = 1_024;
 
 /// Applies the batch of a log entry.
@@ -40,7 +41,8 @@ pub fn apply(
         state.origin = GrantOrigin::plain(entry.leadership);
     }
     let format = state.format();
-    let commands = batch.commands.iter().filter(|_| format >= Format::FOURTH);
+    let is_paced = Rule::PACED_FORGETTING.holds_at(format);
+    let commands = batch.commands.iter().filter(|_| is_paced);
     forget_old_rows(
         state,
         FORGOTTEN_PER_BATCH_MAX + commands.map(Command::weight).sum::<usize>(),

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_version_stops_at_the_batch_that_raises_the_format() {
+    fn an_earlier_version_stops_at_the_batch_that_raises_the_format() {
         let to = READABLE.highest.next().unwrap();
         let mut bytes = batch_of(RaiseFormat { by: None, to })
             .encoded()

@@ -1,13 +1,13 @@
 //! A format is a version of all replicated and stored data.
 //!
 //! A cluster is at one format at a time, which is part of its state. Commands, their effects, the state
-//! hash and stored files follow that format, so nodes of different versions stay equal until an
-//! operator raises it.
+//! hash and stored files follow that format, so nodes of different versions stay equal until it
+//! is raised. `rules.rs` lists what each format has added.
 //!
 //! A format only adds to the previous one: fields or kinds of rows and commands, audit actions,
 //! reasons, or higher bounds. So raising the format changes no existing byte or hash. An addition
 //! is proposed only once the state's format includes it. The `format` method of its row or command
-//! makes the decoder refuse the addition in data of an older format. [`Format::DRILL`] is the
+//! makes the decoder refuse the addition in data of a lower format. [`Format::DRILL`] is the
 //! worked example.
 
 use std::error::Error;
@@ -20,25 +20,19 @@ pub struct Format(pub u8);
 impl Format {
     /// The format of a state before its first command.
     pub const FIRST: Self = Self(1);
-    /// Format 2 allows more grants: see [`grants_max`](crate::grants_max).
+    /// Format 2.
     pub const SECOND: Self = Self(2);
-    /// Format 3 adds [`Verb::Metrics`](crate::Verb::Metrics), [identity rules](crate::IdentityRule)
-    /// and the [history](crate::State::history).
+    /// Format 3.
     pub const THIRD: Self = Self(3);
-    /// In format 4, one log entry ends only a bounded part of a session's grants and waits, and
-    /// [`Sweep`](crate::commands::Sweep) ends the rest. Lock delays count against their principal's
-    /// limit, and tenants have their own share of the audit log. Records have an owner, a limit for
-    /// each owner, and a lifetime. A session can belong to [an attempt of a
-    /// task](crate::AttemptTerms), and be [opened with its first
-    /// grant](crate::commands::OpenAndAcquire).
+    /// Format 4.
     pub const FOURTH: Self = Self(4);
-    /// In format 5, request ids order a grant's [record writes](crate::commands::WriteRecord). If a
-    /// record's lifetime ends while its scope is held, a reissue of that grant keeps the record
-    /// too. Each principal has [a limit on its retried tasks](crate::State::task_limit).
+    /// Format 5, which version 0.2.0 stores.
     pub const FIFTH: Self = Self(5);
-    /// In format 6, a run's steps [resume](crate::commands::Resume) its grant under new epochs. A
-    /// record keeps each named intent for its whole lifetime, however many writes follow.
+    /// Format 6, which version 0.3.0 stores.
     pub const SIXTH: Self = Self(6);
+    /// The lowest format at which this version serves. A leader first raises a lower format to this
+    /// one, and a node accepts only peers that can read it.
+    pub const LOWEST_SERVED: Self = Self::FIFTH;
     /// The highest format that this version reads.
     pub const NEWEST: Self = Self::SIXTH;
     /// The format after the newest. It exists only for drills, to show that a cluster can be
@@ -98,7 +92,7 @@ impl fmt::Display for Readable {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this cluster is at format {format}, this version reads {readable}: use {} one",
-    if *.format > .readable.highest { "a newer" } else { "an older" }
+    if *.format > .readable.highest { "a newer" } else { "an earlier" }
 )]
 pub struct Unreadable {
     /// The data's format.
@@ -128,7 +122,7 @@ mod tests {
             lowest: Format(2),
             highest: Format(3),
         };
-        for (format, one) in [(1, "an older"), (4, "a newer")] {
+        for (format, one) in [(1, "an earlier"), (4, "a newer")] {
             let refused = readable.check(Format(format)).unwrap_err();
             let said = format!(
                 "this cluster is at format {format}, this version reads 2 to 3: use {one} one"

@@ -9,7 +9,7 @@
 //! | | `rows/record/expiry.rs`, `rows/record/order.rs`, `rows/record/room.rs` | When records and their intents end; the order of a grant's writes; the room that each principal has for them. |
 //! | | `commands/` | One file for each kind of command: its type, stored form and effect. |
 //! | | `terms.rs`, `attempt.rs` | The bounds of TTL, wait, lock delay and metadata; a session's task and attempt. |
-//! | | `format.rs` | The versions of all that is replicated and stored. |
+//! | | `format.rs`, `rules.rs` | The versions of all that is replicated and stored; the table of what each has added. |
 //! | Applying | `batch.rs`, `apply.rs` | The value of one log entry; applying it. |
 //! | | `epoch_rule.rs` | How the next epoch is computed. |
 //! | | `apply/checks.rs`, `apply/grants.rs` | Checks that commands share; shared steps, such as the handover to the next waiter. |
@@ -46,8 +46,9 @@
 //! - **A command:** a file in `commands/`, and its name in both lists in `lib.rs`. A new result or
 //!   error goes into `outcome.rs`.
 //!
-//! A new row, command or field also needs a new [`Format`]. The kind's `format` method returns it for
-//! each value that uses the new part. Hash a new field only where it is set, as `rows/limits.rs` does.
+//! A new row, command or field also needs a new [`Format`], and a [`Rule`] of that format. The kind's
+//! `format` method returns the rule's format for each value that uses the new part. Hash a new
+//! field only where it is set, as `rows/limits.rs` does.
 #![deny(
     clippy::indexing_slicing,
     clippy::as_conversions,
@@ -77,6 +78,7 @@ mod outcome;
 mod queries;
 mod quoted;
 mod restore;
+mod rules;
 mod signing_keys;
 mod state;
 mod stored;
@@ -194,4 +196,6 @@ pub mod commands {
 pub(crate) use self::command::CommandKind;
 pub use self::commands::{Command, NodeChange, SCOPES_MAX, Scopes, ScopesError};
 pub use self::{apply::*, attempt::*, batch::*, event::*, format::*, hash::*, load::*, outcome::*};
-pub use self::{queries::*, restore::*, signing_keys::*, state::*, stored::*, table::*, terms::*};
+pub use self::{
+    queries::*, restore::*, rules::*, signing_keys::*, state::*, stored::*, table::*, terms::*,
+};

@@ -359,10 +359,7 @@ pub enum CommandError {
     #[error("the cluster has reached its limit of sessions")]
     SessionLimit,
     /// Too many grants.
-    #[error(
-        "the cluster has reached its limit of grants; if it is at format 1, `epochctl version \
-         raise` doubles that"
-    )]
+    #[error("the cluster has reached its limit of grants")]
     GrantLimit,
     /// Too many keys.
     #[error(

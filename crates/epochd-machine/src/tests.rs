@@ -23,6 +23,7 @@ mod mutants;
 mod open_and_acquire;
 mod oracle;
 mod promises;
+mod raising;
 pub(crate) mod random;
 mod reads;
 mod restore;

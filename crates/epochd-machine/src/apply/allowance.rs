@@ -3,7 +3,7 @@
 //!
 //! These bounds are replicated behaviour: changing one needs a new [`Format`].
 
-use crate::{Format, TASK_SESSIONS_MAX};
+use crate::{Format, Rule, TASK_SESSIONS_MAX};
 
 /// How many grants and waits the commands of one entry may end in total.
 const ENDS_PER_ENTRY: usize = if cfg!(test) { 2 } else { 1_024 };
@@ -24,11 +24,11 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    /// The full allowance of one entry. Before format 4 it is unlimited.
+    /// The full allowance of one entry. Without [`Rule::BOUNDED_ENDS`] it is unlimited.
     pub(crate) fn of(format: Format) -> Self {
-        let spent_ids = match format < Format::FOURTH {
-            true => usize::MAX,
-            false => ENDS_PER_ENTRY * SPENT_IDS_PER_END,
+        let spent_ids = match Rule::BOUNDED_ENDS.holds_at(format) {
+            true => ENDS_PER_ENTRY * SPENT_IDS_PER_END,
+            false => usize::MAX,
         };
         Self {
             spent_ids,

@@ -2,10 +2,12 @@
 
 use epochd_history::{Appender, Leaf};
 
-use crate::{Applying, CommandKind, CommandResult, DecodeError, Format, Outcome, Stored, proto};
+use crate::{
+    Applying, CommandKind, CommandResult, DecodeError, Format, Outcome, Rule, Stored, proto,
+};
 
-/// Begins the history, unless it has begun already. The leader proposes this command once the
-/// format allows it.
+/// Begins the history, unless it has begun already. A leader whose state has no history proposes
+/// this command before it serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeginHistory;
 
@@ -21,7 +23,7 @@ impl Stored<proto::BeginHistory> for BeginHistory {
 
 impl CommandKind for BeginHistory {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let changed = cx.history.is_none() && cx.state.format() >= Format::THIRD;
+        let changed = cx.history.is_none() && cx.state.follows(Rule::HISTORY);
         if changed {
             let time_ms = cx.state.now_ms;
             let backup = None;
@@ -32,7 +34,7 @@ impl CommandKind for BeginHistory {
     }
 
     fn format(&self) -> Format {
-        Format::THIRD
+        Rule::HISTORY.since
     }
 }
 

@@ -4,8 +4,8 @@ use epoch_core::{Principal, Task};
 
 use crate::quoted::Quoted;
 use crate::{
-    Applying, AuditAction, CommandError, CommandKind, CommandResult, Format, Outcome, TaskKey,
-    stored_struct,
+    Applying, AuditAction, CommandError, CommandKind, CommandResult, Format, Outcome, Rule,
+    TaskKey, stored_struct,
 };
 
 /// Forgets a task that has no session, so that its attempt numbers can start over.
@@ -23,7 +23,7 @@ stored_struct!(ClearTask as ClearTask { by, task, name });
 
 impl CommandKind for ClearTask {
     fn format(&self) -> Format {
-        Format::FOURTH
+        Rule::TASKS.since
     }
 
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {

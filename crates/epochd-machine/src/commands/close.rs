@@ -2,7 +2,7 @@
 
 use epoch_core::SessionId;
 
-use crate::{Applying, CommandKind, CommandResult, Ending, Format, Outcome, stored_struct};
+use crate::{Applying, CommandKind, CommandResult, Ending, Format, Outcome, Rule, stored_struct};
 
 /// Closes a session, and ends its grants and waits.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,7 +18,7 @@ stored_struct!(Close as Close { session, stalled });
 
 impl CommandKind for Close {
     fn format(&self) -> Format {
-        Format::THIRD.if_used(self.stalled)
+        Rule::HISTORY.format_if(self.stalled)
     }
 
     fn weight(&self) -> usize {

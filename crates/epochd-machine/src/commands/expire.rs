@@ -1,7 +1,7 @@
 //! Expiring a session.
 
 use crate::{
-    Applying, CommandKind, CommandResult, Ending, Format, Outcome, SessionKey, stored_struct,
+    Applying, CommandKind, CommandResult, Ending, Format, Outcome, Rule, SessionKey, stored_struct,
 };
 
 /// Ends a session whose lease has run out. The leader proposes this command when its own timer runs
@@ -18,7 +18,7 @@ stored_struct!(Expire as Expire { session, stalled });
 
 impl CommandKind for Expire {
     fn format(&self) -> Format {
-        Format::THIRD.if_used(self.stalled)
+        Rule::HISTORY.format_if(self.stalled)
     }
 
     fn weight(&self) -> usize {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use epoch_core::{AttemptNumber, Holder, OpenId, Principal, SessionId};
 
 use crate::{
-    Applying, AttemptTerms, CommandError, CommandKind, CommandResult, Format, Outcome,
+    Applying, AttemptTerms, CommandError, CommandKind, CommandResult, Format, Outcome, Rule,
     SessionAttempt, SessionKey, SessionState, SessionTotals, StateEvent, TASK_SESSIONS_MAX,
     TaskKey, Ttl, Verb, stored_struct,
 };
@@ -34,7 +34,7 @@ stored_struct!(Open as Open { open_id, holder, ttl as ttl_ms, stall_limit as sta
 
 impl CommandKind for Open {
     fn format(&self) -> Format {
-        Format::FOURTH.if_used(self.attempt.is_some())
+        Rule::TASKS.format_if(self.attempt.is_some())
     }
 
     fn weight(&self) -> usize {

@@ -5,7 +5,7 @@ use epoch_core::{RequestId, Scope};
 use super::{Acquire, Open};
 use crate::rows::recent_open::RecentOpenKey;
 use crate::{
-    Applying, CommandKind, CommandResult, Format, GrantTerms, Outcome, RequestStatus, Wait,
+    Applying, CommandKind, CommandResult, Format, GrantTerms, Outcome, RequestStatus, Rule, Wait,
     stored_struct,
 };
 
@@ -38,7 +38,7 @@ stored_struct!(OpenAndAcquire as OpenAndAcquire {
 
 impl CommandKind for OpenAndAcquire {
     fn format(&self) -> Format {
-        Format::FOURTH
+        Rule::OPEN_AND_ACQUIRE.since
     }
 
     fn scopes(&self) -> &[Scope] {

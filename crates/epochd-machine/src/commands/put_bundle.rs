@@ -5,16 +5,16 @@ use std::sync::Arc;
 use epoch_core::{Bundle, BundleTerms, Principal, SignedBundle, VerifyingKey};
 
 use crate::{
-    Applying, AuditAction, BUNDLES_MAX, CommandError, CommandKind, CommandResult, Format,
-    KEYS_OF_NODE_MAX, OfferRow, Outcome, RotationRow, State, stored_struct,
+    Applying, AuditAction, BUNDLES_MAX, CommandError, CommandKind, CommandResult, KEYS_OF_NODE_MAX,
+    OfferRow, Outcome, RotationRow, Rule, State, stored_struct,
 };
 
 /// Adds the first trust bundle, or the successor of the newest. Its signatures authorise it, so no
 /// permission is needed.
 ///
-/// Exception: from format 5 on, a bundle may be signed by a new root key, which then replaces the
-/// old one. Only an operator's permission authorises that. The old key has no say, because it may
-/// be lost or stolen.
+/// Exception: with [`Rule::NEW_ROOT_KEY`], a bundle may be signed by a new root key, which then
+/// replaces the old one. Only an operator's permission authorises that. The old key has no say,
+/// because it may be lost or stolen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutBundle {
     /// The operator who sent the command, if known.
@@ -30,7 +30,7 @@ impl CommandKind for PutBundle {
         let terms = self.bundle.bundle().terms();
         let by_root = self.bundle.names_signer(terms.root.id());
         let old_root = cx.state.pin().map(|pin| pin.root);
-        let may_replace = by_root && cx.state.format() >= Format::FIFTH;
+        let may_replace = by_root && cx.state.follows(Rule::NEW_ROOT_KEY);
         if let Some(old) = old_root
             .as_ref()
             .filter(|old| may_replace && **old != terms.root)

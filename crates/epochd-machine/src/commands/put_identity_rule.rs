@@ -7,7 +7,8 @@ use epoch_core::Principal;
 use crate::quoted::Quoted;
 use crate::{
     Applying, AuditAction, CommandError, CommandKind, CommandResult, Format, ISSUERS_MAX,
-    IdentityRule, IssuerKeys, IssuerSource, Outcome, RULES_MAX, State, TokenIssuer, stored_struct,
+    IdentityRule, IssuerKeys, IssuerSource, Outcome, RULES_MAX, Rule, State, TokenIssuer,
+    stored_struct,
 };
 
 /// Stores an identity rule, replacing any rule with the same name.
@@ -94,7 +95,7 @@ impl CommandKind for PutIdentityRule {
     }
 
     fn format(&self) -> Format {
-        Format::THIRD
+        Rule::IDENTITY_RULES.since
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     Applying, AuditAction, CommandKind, CommandResult, Format, IdentityText, IssuerKeys, Outcome,
-    TokenIssuer, stored_struct,
+    Rule, TokenIssuer, stored_struct,
 };
 
 /// Replaces an issuer's keys, unless an operator has changed or removed the issuer during the
@@ -32,7 +32,7 @@ impl CommandKind for PutIssuerKeys {
     }
 
     fn format(&self) -> Format {
-        Format::THIRD
+        Rule::IDENTITY_RULES.since
     }
 }
 

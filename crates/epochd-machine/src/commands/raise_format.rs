@@ -2,12 +2,13 @@
 
 use epoch_core::Principal;
 
+use super::BeginHistory;
 use crate::{
-    Applying, AuditAction, CommandError, CommandKind, CommandResult, Format, FormatRow, Outcome,
-    stored_struct,
+    Applying, AuditAction, Command, CommandError, CommandKind, CommandResult, Format, FormatRow,
+    Outcome, Rule, State, Verb, stored_struct,
 };
 
-/// Raises the format by one. The proposer has checked that every node can read the new format.
+/// Raises the format by one. A node that cannot read the new format stops at this command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaiseFormat {
     /// The operator who sent the command, if known.
@@ -35,6 +36,31 @@ impl CommandKind for RaiseFormat {
 
     fn format(&self) -> Format {
         self.to
+    }
+}
+
+impl State {
+    /// The commands that raise this state to the format `to`, and begin its history. The result is
+    /// empty if the state has both already.
+    ///
+    /// A raise needs an operator's permission, and nodes of 0.2.0 must apply it too. So unless the
+    /// cluster is open, each raise names one of its operators. Such a cluster always has one.
+    #[must_use]
+    pub fn commands_to_reach(&self, to: Format) -> Vec<Command> {
+        let permissions = self.rows.permissions.values();
+        let mut operators = permissions.filter(|permission| permission.gives(Verb::Operate));
+        let by = operators.next().map(|first| first.principal.clone());
+        let mut commands = Vec::new();
+        let mut format = self.format();
+        while let Some(next) = format.next().filter(|next| *next <= to) {
+            let by = by.clone();
+            commands.push(RaiseFormat { by, to: next }.into());
+            format = next;
+        }
+        if Rule::HISTORY.holds_at(format) && self.history().is_none() {
+            commands.push(BeginHistory.into());
+        }
+        commands
     }
 }
 

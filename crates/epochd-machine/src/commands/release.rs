@@ -4,7 +4,7 @@ use epoch_core::{Epoch, Scope, SessionId};
 use epochd_history::Cause;
 
 use crate::{
-    Applying, CommandError, CommandKind, CommandResult, Format, GrantEventKind, Outcome,
+    Applying, CommandError, CommandKind, CommandResult, Format, GrantEventKind, Outcome, Rule,
     stored_struct,
 };
 
@@ -25,7 +25,7 @@ stored_struct!(Release as Release { scope, session, epoch, unclaimed });
 
 impl CommandKind for Release {
     fn format(&self) -> Format {
-        Format::THIRD.if_used(self.unclaimed)
+        Rule::HISTORY.format_if(self.unclaimed)
     }
 
     fn scopes(&self) -> &[Scope] {

@@ -3,7 +3,8 @@
 use epoch_core::Principal;
 
 use crate::{
-    Applying, AuditAction, CommandKind, CommandResult, Format, IdentityText, Outcome, stored_struct,
+    Applying, AuditAction, CommandKind, CommandResult, Format, IdentityText, Outcome, Rule,
+    stored_struct,
 };
 
 /// Removes an identity rule. Removing an issuer's last rule also removes that issuer's keys.
@@ -36,7 +37,7 @@ impl CommandKind for RemoveIdentityRule {
     }
 
     fn format(&self) -> Format {
-        Format::THIRD
+        Rule::IDENTITY_RULES.since
     }
 }
 

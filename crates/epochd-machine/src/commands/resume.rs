@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use epoch_core::{AttemptNumber, Epoch, Holder, RequestId, Scope, SessionId, StepNumber};
 
 use crate::{
-    Applying, CommandError, CommandKind, CommandResult, Format, IssuedGrant, Outcome, Run,
+    Applying, CommandError, CommandKind, CommandResult, Format, IssuedGrant, Outcome, Rule, Run,
     STEPS_MAX, ScopeRow, SessionKey, State, StepRow, Stored, stored_struct, stored_value,
 };
 
@@ -71,7 +71,7 @@ stored_struct!(Resume as Resume { scope, session, first_epoch, request_id, step,
 
 impl CommandKind for Resume {
     fn format(&self) -> Format {
-        Format::SIXTH
+        Rule::STEPS.since
     }
 
     fn scopes(&self) -> &[Scope] {

@@ -1,6 +1,8 @@
 //! Cleaning up the grants, waits and request ids of sessions that have ended.
 
-use crate::{Applying, CommandKind, CommandResult, DecodeError, Format, Outcome, Stored, proto};
+use crate::{
+    Applying, CommandKind, CommandResult, DecodeError, Format, Outcome, Rule, Stored, proto,
+};
 
 /// Removes grants, waits and request ids that belong to ended sessions, up to the limit for one log
 /// entry. The leader proposes this command while [any remain](crate::State::needs_sweep).
@@ -25,7 +27,7 @@ impl CommandKind for Sweep {
     }
 
     fn format(&self) -> Format {
-        Format::FOURTH
+        Rule::BOUNDED_ENDS.since
     }
 }
 

@@ -4,8 +4,8 @@ use epoch_core::{Epoch, Principal, RequestId, Scope, SessionId};
 
 use crate::{
     Applying, CommandError, CommandKind, CommandResult, DoneIntent, Format, INTENTS_KEPT,
-    IntentDigest, OlderIntentRow, OlderIntents, Outcome, RecordTtl, ScopeRecord, State, Value,
-    epoch_rule, stored_struct,
+    IntentDigest, OlderIntentRow, OlderIntents, Outcome, RecordTtl, Rule, ScopeRecord, State,
+    Value, epoch_rule, stored_struct,
 };
 
 /// Writes or deletes a scope's record. The checks of the grant, intent, order and revision are
@@ -126,8 +126,8 @@ impl CommandKind for WriteRecord {
     }
 
     fn format(&self) -> Format {
-        let fourth = Format::FOURTH.if_used(self.ttl.is_some() || self.is_call_id);
-        fourth.max(Format::FIFTH.if_used(self.request_id.is_some()))
+        let of_lifetimes = Rule::RECORD_LIFETIMES.format_if(self.ttl.is_some() || self.is_call_id);
+        of_lifetimes.max(Rule::ORDERED_WRITES.format_if(self.request_id.is_some()))
     }
 }
 
@@ -135,7 +135,7 @@ impl WriteRecord {
     /// Returns the intents in `old` for which a repeated write is still recognised as a replay.
     fn live_intents(&self, state: &State, old: &ScopeRecord) -> Vec<DoneIntent> {
         let mut intents = old.intents.to_vec();
-        if state.format() >= Format::FOURTH {
+        if state.follows(Rule::RECORD_LIFETIMES) {
             intents.retain(|done| state.now_ms < done.end_ms());
             intents.retain(|done| !done.is_call_id || old.epoch == self.epoch);
         }
@@ -153,7 +153,7 @@ impl WriteRecord {
         done: DoneIntent,
         writer: &Option<Principal>,
     ) -> Option<OlderIntentRow> {
-        let is_kept = !done.is_call_id && state.format() >= Format::SIXTH;
+        let is_kept = !done.is_call_id && state.follows(Rule::LASTING_INTENTS);
         is_kept.then(|| OlderIntentRow {
             scope: state.interned(&self.scope),
             done: DoneIntent {

@@ -7,7 +7,7 @@ use epoch_core::{Principal, Reason};
 
 use crate::map::OrdSet;
 use crate::{
-    Format, LoadError, Loader, RowHasher, RowKind, State, Stored, TableIndex, keyed_row,
+    Format, LoadError, Loader, RowHasher, RowKind, Rule, State, Stored, TableIndex, keyed_row,
     stored_struct, stored_value,
 };
 
@@ -154,9 +154,10 @@ impl RowKind for AuditRecord {
     }
 
     fn format(&self) -> Format {
-        let of_action = Format::THIRD.if_used(self.action >= AuditAction::IdentityPut);
-        of_action
-            .max(Format::FOURTH.if_used(self.by_tenant || self.action >= AuditAction::TaskClear))
+        let of_identity = Rule::IDENTITY_RULES.format_if(self.action >= AuditAction::IdentityPut);
+        let of_tasks = Rule::TASKS.format_if(self.action >= AuditAction::TaskClear);
+        let of_tenants = Rule::TENANT_AUDIT.format_if(self.by_tenant);
+        of_identity.max(of_tasks).max(of_tenants)
     }
 }
 
@@ -236,7 +237,7 @@ impl State {
         // just removed it.
         let is_open_to_tenants = action == AuditAction::Revoke || refused.is_some();
         let by_tenant =
-            is_open_to_tenants && !self.may_operate(by) && self.format() >= Format::FOURTH;
+            is_open_to_tenants && !self.may_operate(by) && self.follows(Rule::TENANT_AUDIT);
         let number = self.last_audited().saturating_add(1);
         let share = self.rows.audit.index.share(by_tenant);
         if let Some(oldest) = share.first().copied().filter(|_| share.len() >= AUDIT_KEPT) {

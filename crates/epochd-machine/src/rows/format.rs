@@ -1,7 +1,8 @@
 //! The cluster's format. The first format has no row.
 
 use crate::{
-    Format, LoadError, Loader, RowHasher, RowKind, State, keyed_row, stored_struct, stored_value,
+    Format, LoadError, Loader, RowHasher, RowKind, Rule, State, keyed_row, stored_struct,
+    stored_value,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +50,12 @@ impl State {
             .format
             .get(&())
             .map_or(Format::FIRST, |row| row.format)
+    }
+
+    /// Whether the cluster's format has `rule`.
+    #[must_use]
+    pub fn follows(&self, rule: Rule) -> bool {
+        rule.holds_at(self.format())
     }
 }
 

@@ -6,8 +6,8 @@ use epoch_core::{Principal, Scope};
 use epochd_history::{Appender, Block, Edge, Hash, LoggedGrant};
 
 use crate::{
-    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, ScopeRow, State, Stored, field,
-    invalid, keyed_row, proto,
+    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, Rule, ScopeRow, State, Stored,
+    field, invalid, keyed_row, proto,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl RowKind for HistoryRow {
     }
 
     fn format(&self) -> Format {
-        Format::THIRD
+        Rule::HISTORY.since
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::map::{Direct, MapKey};
 use crate::{
-    Format, LoadError, Loader, RowHasher, RowKind, State, Stored, keyed_row, stored_struct,
+    Format, LoadError, Loader, RowHasher, RowKind, Rule, State, Stored, keyed_row, stored_struct,
     stored_value,
 };
 
@@ -204,7 +204,7 @@ impl RowKind for IdentityRule {
     }
 
     fn format(&self) -> Format {
-        Format::THIRD
+        Rule::IDENTITY_RULES.since
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::map::OrdMap;
 use crate::{
     BoundedList, Format, IdentityRule, IdentityText, IssuerKey, IssuerKeyRow, LoadError, Loader,
-    RowHasher, RowKind, State, keyed_row, stored_struct,
+    RowHasher, RowKind, Rule, State, keyed_row, stored_struct,
 };
 
 /// The maximum number of issuers.
@@ -55,7 +55,7 @@ impl RowKind for TokenIssuer {
     }
 
     fn format(&self) -> Format {
-        Format::THIRD
+        Rule::IDENTITY_RULES.since
     }
 }
 

@@ -2,8 +2,8 @@
 //! tokens during an issuer's outage, also after a restart.
 
 use crate::{
-    BoundedList, Format, IdentityText, LoadError, Loader, RowHasher, RowKind, State, keyed_row,
-    stored_struct,
+    BoundedList, Format, IdentityText, LoadError, Loader, RowHasher, RowKind, Rule, State,
+    keyed_row, stored_struct,
 };
 
 /// The maximum number of keys of one issuer. All of them fit into one batch.
@@ -80,7 +80,7 @@ impl RowKind for IssuerKeyRow {
     }
 
     fn format(&self) -> Format {
-        Format::THIRD
+        Rule::IDENTITY_RULES.since
     }
 }
 

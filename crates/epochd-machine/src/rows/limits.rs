@@ -3,7 +3,7 @@
 use epoch_core::Principal;
 
 use crate::{
-    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, State, Stored, field, proto,
+    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, Rule, State, Stored, field, proto,
 };
 
 /// The maximum number of principals with limits.
@@ -114,8 +114,8 @@ impl RowKind for Limits {
     }
 
     fn format(&self) -> Format {
-        let of_records = Format::FOURTH.if_used(self.record_bytes.is_some());
-        let of_tasks = Format::FIFTH.if_used(self.tasks.is_some());
+        let of_records = Rule::RECORD_OWNERS.format_if(self.record_bytes.is_some());
+        let of_tasks = Rule::TASK_LIMITS.format_if(self.tasks.is_some());
         of_records
             .max(of_tasks)
             .max(Format::DRILL.if_used(self.drill.is_some()))

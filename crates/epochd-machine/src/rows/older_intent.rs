@@ -10,8 +10,8 @@ use epoch_core::{Epoch, Principal, RequestId, Scope};
 
 use crate::map::{OrdMap, OrdSet};
 use crate::{
-    DoneIntent, Format, IntentDigest, LoadError, Loader, RowHasher, RowKind, ScopeRecord, State,
-    TableIndex, keyed_row, stored_struct,
+    DoneIntent, Format, IntentDigest, LoadError, Loader, RowHasher, RowKind, Rule, ScopeRecord,
+    State, TableIndex, keyed_row, stored_struct,
 };
 
 /// What the size limits charge for a row, besides its scope's name.
@@ -82,7 +82,7 @@ impl RowKind for OlderIntentRow {
     }
 
     fn format(&self) -> Format {
-        Format::SIXTH
+        Rule::LASTING_INTENTS.since
     }
 }
 

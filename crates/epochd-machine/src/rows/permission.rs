@@ -6,8 +6,8 @@ use std::sync::Arc;
 use epoch_core::{Principal, SCOPE_BYTES_MAX, Scope};
 
 use crate::{
-    Format, LoadError, Loader, RowHasher, RowKind, SessionKey, State, keyed_row, stored_struct,
-    stored_value,
+    Format, LoadError, Loader, RowHasher, RowKind, Rule, SessionKey, State, keyed_row,
+    stored_struct, stored_value,
 };
 
 /// The maximum number of permissions.
@@ -132,12 +132,8 @@ impl Verbs {
     }
 
     /// The lowest format that can store this set.
-    #[must_use]
-    pub fn format(self) -> Format {
-        match self.has(Verb::Metrics) {
-            true => Format::THIRD,
-            false => Format::FIRST,
-        }
+    pub(crate) fn format(self) -> Format {
+        Rule::METRICS_VERB.format_if(self.has(Verb::Metrics))
     }
 
     /// The verbs in the set, in order.

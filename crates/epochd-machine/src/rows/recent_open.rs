@@ -12,7 +12,8 @@ use epoch_core::OpenId;
 
 use crate::map::{Direct, MapKey};
 use crate::{
-    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, State, Stored as _, field, proto,
+    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, Rule, State, Stored as _, field,
+    proto,
 };
 
 /// How far a call's first try may lie from replicated time, in milliseconds. It covers the error of a
@@ -81,7 +82,7 @@ impl RowKind for RecentOpenRow {
     }
 
     fn format(&self) -> Format {
-        Format::FOURTH
+        Rule::OPEN_AND_ACQUIRE.since
     }
 }
 

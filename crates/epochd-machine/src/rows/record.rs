@@ -13,17 +13,17 @@ pub use self::expiry::{RecordTtl, RecordTtlError};
 pub use self::room::{RecordUsage, record_bytes_max};
 use crate::map::{OrdMap, OrdSet};
 use crate::{
-    DecodeError, Format, LoadError, Loader, OlderIntents, RowHasher, RowKind, State, Stored,
+    DecodeError, Format, LoadError, Loader, OlderIntents, RowHasher, RowKind, Rule, State, Stored,
     TableIndex, field, invalid, proto, stored_struct, stored_value,
 };
 
 /// Longest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 4_096;
-/// How many of its latest intents a record keeps in its row. From format 6 on, each earlier named
-/// intent gets a row of its own.
+/// How many of its latest intents a record keeps in its row. With [`Rule::LASTING_INTENTS`], each
+/// earlier named intent gets a row of its own.
 pub const INTENTS_KEPT: usize = 16;
 /// How long a repeated intent is recognised as a replay, in milliseconds of replicated time: 7
-/// days. Before format 4, this counts from the record's deletion.
+/// days. Without [`Rule::RECORD_LIFETIMES`], this counts from the record's deletion.
 pub const INTENT_KEPT_MS: u64 = 7 * 24 * 3_600 * 1_000;
 /// The fixed overhead that the size limits charge for each row, in addition to its contents.
 /// `INTENT_BYTES` is the corresponding charge for each intent.
@@ -235,7 +235,7 @@ impl RowKind for ScopeRecord {
         // Hash these fields only if one of them is set, so that the rows of earlier formats keep
         // their hash.
         let format = self.format();
-        if format >= Format::FOURTH {
+        if Rule::RECORD_OWNERS.holds_at(format) {
             hasher.principal(self.owner.as_ref());
             for time_ms in [self.expires_ms, self.postponed_to_ms] {
                 hasher.flag(time_ms.is_some()).u64(time_ms.unwrap_or(0));
@@ -244,7 +244,7 @@ impl RowKind for ScopeRecord {
                 hasher.flag(done.is_call_id);
             }
         }
-        if format >= Format::FIFTH {
+        if Rule::ORDERED_WRITES.holds_at(format) {
             hasher.u64(self.kept_for.map_or(0, Epoch::get));
             for done in self.intents.iter() {
                 hasher.u64(done.request_id.map_or(0, RequestId::get));
@@ -261,14 +261,18 @@ impl RowKind for ScopeRecord {
 
     fn format(&self) -> Format {
         if self.older.is_some() {
-            return Format::SIXTH;
+            return Rule::LASTING_INTENTS.since;
         }
-        if self.kept_for.is_some() || self.last_request_id().is_some() {
-            return Format::FIFTH;
+        if self.kept_for.is_some() {
+            return Rule::REISSUE_KEEPS_RECORD.since;
+        }
+        if self.last_request_id().is_some() {
+            return Rule::ORDERED_WRITES.since;
         }
         let has_time = self.expires_ms.is_some() || self.postponed_to_ms.is_some();
         let has_call_id = self.intents.iter().any(|done| done.is_call_id);
-        Format::FOURTH.if_used(self.owner.is_some() || has_time || has_call_id)
+        let of_lifetimes = Rule::RECORD_LIFETIMES.format_if(has_time || has_call_id);
+        of_lifetimes.max(Rule::RECORD_OWNERS.format_if(self.owner.is_some()))
     }
 }
 

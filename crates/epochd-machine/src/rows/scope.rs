@@ -8,7 +8,8 @@ use epoch_core::{Epoch, Principal, RequestId, Scope};
 use crate::map::{OrdMap, OrdSet};
 use crate::{
     DecodeError, Format, GrantTerms, Leadership, LoadError, Loader, LockDelay, RowHasher, RowKind,
-    Run, SessionKey, State, Stored, TEST_BOUND, TableIndex, epoch_rule, field, invalid, proto,
+    Rule, Run, SessionKey, State, Stored, TEST_BOUND, TableIndex, epoch_rule, field, invalid,
+    proto,
 };
 
 /// Returns the maximum number of current grants, at about 250 bytes each. Scopes in their lock
@@ -16,10 +17,9 @@ use crate::{
 #[must_use]
 pub fn grants_max(format: Format) -> usize {
     let first = if cfg!(test) { TEST_BOUND } else { 4_000_000 };
-    if format < Format::SECOND {
-        first
-    } else {
-        2 * first
+    match Rule::MORE_GRANTS.holds_at(format) {
+        true => 2 * first,
+        false => first,
     }
 }
 
@@ -267,9 +267,9 @@ impl RowKind for ScopeRow {
 
     fn format(&self) -> Format {
         match self.held() {
-            Some(held) if held.origin.run.is_some() => Format::SIXTH,
-            Some(held) => Format::FIFTH.if_used(held.origin.forgotten_write.is_some()),
-            None => Format::FOURTH.if_used(self.delayed_for().is_some()),
+            Some(held) if held.origin.run.is_some() => Rule::STEPS.since,
+            Some(held) => Rule::ORDERED_WRITES.format_if(held.origin.forgotten_write.is_some()),
+            None => Rule::DELAY_OWNERS.format_if(self.delayed_for().is_some()),
         }
     }
 }
@@ -453,7 +453,7 @@ impl State {
     /// Returns the principal against whose limit a session's lock delays count.
     pub(crate) fn delay_owner(&self, session: SessionKey) -> Option<Principal> {
         let owner = self.principal_of(session);
-        owner.filter(|_| self.format() >= Format::FOURTH).cloned()
+        owner.filter(|_| self.follows(Rule::DELAY_OWNERS)).cloned()
     }
 
     /// Returns the epoch that expired, if the scope is in its lock delay.

@@ -9,7 +9,7 @@ use epoch_core::{
 
 use crate::map::{Direct, MapKey, OrdMap, OrdSet};
 use crate::{
-    AttemptTerms, DecodeError, Format, LoadError, Loader, RowHasher, RowKind, SessionAttempt,
+    AttemptTerms, DecodeError, Format, LoadError, Loader, RowHasher, RowKind, Rule, SessionAttempt,
     State, Stored, TEST_BOUND, TableIndex, TaskKey, Ttl, Usage, field, proto, required,
     stored_struct, stored_value,
 };
@@ -212,7 +212,7 @@ impl RowKind for SessionState {
         hasher.bytes(self.holder_key.as_ref().map_or(&[], |key| key));
         // Hash the ending without a presence flag, so that the rows of earlier formats keep their
         // hash.
-        if self.format() >= Format::FOURTH {
+        if Rule::BOUNDED_ENDS.holds_at(self.format()) {
             hasher.u32(self.ending.store());
         }
         if let Some(attempt) = &self.attempt {
@@ -240,7 +240,8 @@ impl RowKind for SessionState {
     }
 
     fn format(&self) -> Format {
-        Format::FOURTH.if_used(self.ending.is_some() || self.attempt.is_some())
+        let of_ending = Rule::BOUNDED_ENDS.format_if(self.ending.is_some());
+        of_ending.max(Rule::TASKS.format_if(self.attempt.is_some()))
     }
 }
 

@@ -6,8 +6,8 @@
 use epoch_core::{AttemptNumber, Epoch, RequestId, StepNumber};
 
 use crate::{
-    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, SessionKey, State, Stored as _,
-    field, proto, stored_struct,
+    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, Rule, SessionKey, State,
+    Stored as _, field, proto, stored_struct,
 };
 
 /// The most steps that are remembered for one run. It bounds memory, and the work of one resume.
@@ -108,7 +108,7 @@ impl RowKind for StepRow {
     }
 
     fn format(&self) -> Format {
-        Format::SIXTH
+        Rule::STEPS.since
     }
 }
 

@@ -16,8 +16,8 @@ pub(crate) use self::room::TaskCounts;
 pub use self::room::tasks_max;
 use crate::map::OrdSet;
 use crate::{
-    AttemptTerms, DecodeError, Format, LoadError, Loader, RowHasher, RowKind, State, Stored as _,
-    TableIndex, TaskKey, field, proto,
+    AttemptTerms, DecodeError, Format, LoadError, Loader, RowHasher, RowKind, Rule, State,
+    Stored as _, TableIndex, TaskKey, field, proto,
 };
 
 /// The maximum number of live sessions of one task. It bounds the work of replacing them.
@@ -79,7 +79,7 @@ impl RowKind for TaskRow {
     }
 
     fn format(&self) -> Format {
-        Format::FOURTH
+        Rule::TASKS.since
     }
 }
 
@@ -163,7 +163,7 @@ impl State {
 
     /// Remembers the number of an attempt that has no session any more. Returns whether another
     /// task had to be evicted for it before the end of that task's retention. That happens only
-    /// before format 5, where nothing has reserved the row's place.
+    /// without [`Rule::TASK_LIMITS`], where nothing has reserved the row's place.
     pub(crate) fn remember_attempt(&mut self, task: TaskKey, attempt: &AttemptTerms) -> bool {
         if attempt.number == AttemptNumber::FIRST {
             return false;

@@ -4,7 +4,7 @@ use epoch_core::{RequestId, Scope};
 
 use crate::map::{Direct, MapKey, OrdMap};
 use crate::{
-    DecodeError, Format, GrantTerms, LoadError, Loader, RowHasher, RowKind, ScopeRow, SessionKey,
+    DecodeError, GrantTerms, LoadError, Loader, RowHasher, RowKind, Rule, ScopeRow, SessionKey,
     State, Stored, TEST_BOUND, TableIndex, Wait, epoch_rule, field, proto,
 };
 
@@ -116,7 +116,7 @@ impl RowKind for WaitRow {
                 LoadError::unless(taken || exhausted, "a session waits for a free scope")?;
                 let permitted = state.session_may_acquire(wait.session, scope);
                 LoadError::unless(
-                    permitted || state.format() >= Format::FOURTH,
+                    permitted || state.follows(Rule::BOUNDED_ENDS),
                     "a session waits for a scope that it may not acquire",
                 )
             })

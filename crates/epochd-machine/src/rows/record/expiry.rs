@@ -13,7 +13,7 @@ use epoch_core::epoch_time::ms_of;
 use epoch_core::{Epoch, Scope};
 
 use super::{DoneIntent, INTENT_KEPT_MS, ScopeRecord};
-use crate::{Format, State, stored_value};
+use crate::{Rule, State, stored_value};
 
 const TTL_MS: RangeInclusive<u64> = 1_000..=365 * 24 * 3_600 * 1_000;
 /// The bounds of the pause between two tries to remove an expired record that a grant still keeps.
@@ -107,7 +107,7 @@ impl State {
                 || Some(row.epoch) == record.kept_for
                 || ms_of(row.epoch.get()) < end_ms
         });
-        !is_kept && self.format() >= Format::FOURTH
+        !is_kept && self.follows(Rule::RECORD_LIFETIMES)
     }
 
     /// If the current grant is keeping an expired record alive, lets the reissued grant `epoch`
@@ -117,7 +117,7 @@ impl State {
             let end_ms = record.end_ms();
             end_ms.is_some_and(|end_ms| end_ms <= ms_of(epoch.get()))
         };
-        if self.format() >= Format::FIFTH
+        if self.follows(Rule::REISSUE_KEEPS_RECORD)
             && let Some(mut record) = self.record(scope).filter(has_ended).cloned()
         {
             record.kept_for = Some(epoch);
@@ -129,15 +129,15 @@ impl State {
     #[must_use]
     pub fn record_removal_due_ms(&self) -> Option<u64> {
         let (due_ms, _) = self.rows.records.index.due.first()?;
-        (self.format() >= Format::FOURTH).then_some(*due_ms)
+        self.follows(Rule::RECORD_LIFETIMES).then_some(*due_ms)
     }
 
     /// Handles up to `most` of the records whose removal is due.
     pub(crate) fn forget_records(&mut self, most: usize) {
         for _ in 0..most {
-            let handled = match self.format() >= Format::FOURTH {
+            let handled = match self.follows(Rule::RECORD_LIFETIMES) {
                 true => self.remove_or_postpone_next(),
-                // Before format 4, records have no owners.
+                // A format without lifetimes has no owners either.
                 false => {
                     let before_ms = self.now_ms.saturating_sub(INTENT_KEPT_MS);
                     self.forget_oldest_deleted(&None, before_ms).map(drop)

@@ -2,21 +2,21 @@
 //!
 //! An owner that has no explicit limit may use half of the room that all other owners leave free.
 //! So no tenant can fill the cluster, and a sole tenant can still use 256 MiB, which was the
-//! cluster's whole limit before format 4. All records without a principal count as belonging to one
-//! owner.
+//! cluster's whole limit before records had owners. All records without a principal count as
+//! belonging to one owner.
 
 use epoch_core::{Principal, Scope};
 
 use super::ScopeRecord;
-use crate::{CommandError, Format, State, epoch_rule};
+use crate::{CommandError, Format, Rule, State, epoch_rule};
 
 const EARLIER_BYTES_MAX: usize = if cfg!(test) { 1 << 16 } else { 256 << 20 };
 
 /// Returns the size limit of all records together, including their scopes and intents. It is 512
-/// MiB, or 256 MiB before format 4.
+/// MiB, or 256 MiB without [`Rule::RECORD_OWNERS`].
 #[must_use]
 pub fn record_bytes_max(format: Format) -> usize {
-    match format >= Format::FOURTH {
+    match Rule::RECORD_OWNERS.holds_at(format) {
         true => 2 * EARLIER_BYTES_MAX,
         false => EARLIER_BYTES_MAX,
     }
@@ -87,7 +87,7 @@ impl State {
         self.rows.records.index.by_owner.keys()
     }
 
-    /// Returns the bytes that an owner's records may take now, from format 4 on.
+    /// Returns the bytes that an owner's records may take now, under [`Rule::RECORD_OWNERS`].
     #[must_use]
     pub fn record_limit(&self, owner: &Option<Principal>) -> usize {
         let left = self.left_by_others(owner);
@@ -114,7 +114,7 @@ impl State {
     ) -> Result<(), CommandError> {
         let bytes = record.bytes(scope);
         let scope = self.interned(scope);
-        if self.format() < Format::FOURTH {
+        if !self.follows(Rule::RECORD_OWNERS) {
             let growth =
                 bytes.saturating_sub(self.record(&scope).map_or(0, |old| old.bytes(&scope)));
             if growth > 0 && self.total_record_usage().bytes + growth > EARLIER_BYTES_MAX {

@@ -1,8 +1,8 @@
 //! This file counts the places that retried tasks take, and computes each principal's limit.
 //!
-//! A task takes a place from the first Open of an attempt above 1 until its row is removed. From
-//! format 5 on, that Open is refused if the task's owner has no place left. So the end of a session,
-//! which cannot be refused, always finds room for its row, and no task is forgotten early.
+//! A task takes a place from the first Open of an attempt above 1 until its row is removed. With
+//! [`Rule::TASK_LIMITS`], that Open is refused if the task's owner has no place left. So the end of a
+//! session, which cannot be refused, always finds room for its row, and no task is forgotten early.
 //!
 //! As with records, an owner without an explicit limit may use half of the room that all other
 //! owners leave free. All tasks without a principal count as belonging to one owner.
@@ -10,15 +10,16 @@
 use epoch_core::Principal;
 
 use crate::map::OrdMap;
-use crate::{CommandError, Format, State};
+use crate::{CommandError, Format, Rule, State};
 
 const EARLIER_TASKS_MAX: usize = if cfg!(test) { 4 } else { 2_000_000 };
 
-/// Returns the maximum number of remembered tasks, which bounds memory. Format 5 doubles it, so that
-/// a sole tenant keeps the room that it had, and all tasks that run during the raise still fit.
+/// Returns the maximum number of remembered tasks, which bounds memory. [`Rule::TASK_LIMITS`]
+/// doubles it, so that a sole tenant keeps the room that it had, and all tasks that run during the
+/// raise still fit.
 #[must_use]
 pub fn tasks_max(format: Format) -> usize {
-    match format >= Format::FIFTH {
+    match Rule::TASK_LIMITS.holds_at(format) {
         true => 2 * EARLIER_TASKS_MAX,
         false => EARLIER_TASKS_MAX,
     }
@@ -82,7 +83,7 @@ impl State {
         remembered.by_owner.keys().chain(only_running)
     }
 
-    /// Returns the places that an owner's retried tasks may take now, from format 5 on.
+    /// Returns the places that an owner's retried tasks may take now, under [`Rule::TASK_LIMITS`].
     #[must_use]
     pub fn task_limit(&self, owner: &Option<Principal>) -> usize {
         let others = self.total_retried_tasks() - self.retried_tasks(owner);
@@ -102,7 +103,7 @@ impl State {
         owner: &Option<Principal>,
     ) -> Result<(), CommandError> {
         let tasks_max = self.task_limit(owner);
-        match self.format() < Format::FIFTH || self.retried_tasks(owner) < tasks_max {
+        match !self.follows(Rule::TASK_LIMITS) || self.retried_tasks(owner) < tasks_max {
             true => Ok(()),
             false => Err(CommandError::PrincipalTaskLimit { tasks_max }),
         }
