@@ -8,7 +8,7 @@
 
 use std::io::{self, BufRead, Read as _};
 
-use epoch_core::{Bundle, Pins, SignedBundle, Trust, TrustError, without_bom};
+use epoch_core::{Bundle, Pins, SignedBundle, Trust, TrustError, decode_text};
 use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -171,15 +171,18 @@ impl<R: BufRead> Lines<R> {
 
     pub(crate) fn next(&mut self) -> io::Result<Option<(u64, &[u8])>> {
         self.line.clear();
-        while without_bom(&self.line).trim_ascii().is_empty() {
-            self.line.clear();
+        while self.line.is_empty() {
             self.number += 1;
             let mut bounded = self.source.by_ref().take(LINE_BYTES_MAX);
             if bounded.read_until(b'\n', &mut self.line)? == 0 {
                 return Ok(None);
             }
+            // A line that is not text stays as it is, and its parser refuses it.
+            if let Ok(text) = decode_text(&self.line).map(|text| text.trim_ascii().to_owned()) {
+                self.line = text.into_bytes();
+            }
         }
-        Ok(Some((self.number, without_bom(&self.line).trim_ascii())))
+        Ok(Some((self.number, &self.line)))
     }
 
     pub(crate) fn head(&mut self) -> Result<Head, ArchiveError> {

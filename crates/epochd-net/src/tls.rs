@@ -6,8 +6,8 @@
 //! - `client.rs`: on the client and admin listeners, a client certificate is optional.
 //! - `listener.rs` accepts connections, and `connector.rs` dials peers. `distrust.rs` notices when
 //!   an open connection's certificate is no longer trusted, and `closable.rs` ends the connection.
-//! - `files.rs` reads the certificates, and `reload.rs` picks up new ones without a restart.
-//!   `validity.rs` says when they expire.
+//! - `files.rs` reads and writes the certificates, `renewal.rs` replaces them, and `reload.rs` picks up
+//!   new ones without a restart. `validity.rs` says when they expire.
 //! - `provision.rs` writes the keys and certificates of new folders. `own_keys.rs` is for a node that
 //!   makes its keys itself, and is given only certificates.
 
@@ -22,6 +22,7 @@ pub mod own_keys;
 mod peer;
 mod provision;
 mod reload;
+mod renewal;
 mod trust;
 mod validity;
 mod verify;
@@ -35,13 +36,13 @@ use rustls::{ServerConfig, version};
 
 pub use client::{ClientIdentity, ClientTls};
 pub use connector::look_up_peers;
-pub use files::TlsError;
-pub use files::TlsFiles;
+pub use files::{TlsError, TlsFiles, write_private};
 pub use listener::{ListenerTls, incoming};
 pub use name::PeerName;
 pub use peer::PeerTls;
-pub use provision::{DevCertificates, PeerCa, PeerCertificates, write_private};
+pub use provision::{DevCertificates, PeerCa, PeerCertificates};
 pub use reload::reload_on_change;
+pub use renewal::finish_renewals;
 pub use trust::{CaMismatch, PeerTrust};
 
 /// The folder of a node's certificates, in its data folder.

@@ -19,7 +19,7 @@ use std::path::Path;
 
 use epochd_enrolment::git_ignore;
 use epochd_net::tls;
-use epochd_net::tls::own_keys::{self, ServerFiles};
+use epochd_net::tls::own_keys::ServerFiles;
 use epochd_node::bootstrap::{BootstrapFile, WAITING};
 use epochd_store::{FolderLock, RealFs};
 
@@ -42,11 +42,11 @@ pub async fn wait_if_empty(settings: &Settings) -> anyhow::Result<()> {
     let _lock = FolderLock::acquire(&RealFs, data_dir)?;
 
     let changing = folder::lock_for_change(data_dir).await?;
-    own_keys::finish_renewals(data_dir)?;
+    tls::finish_renewals(data_dir)?;
     if folder::may_wait(data_dir) {
         let folder = WaitingFolder::open(data_dir)?;
         provide_certificate(settings)?;
-        // Put no file into the data folder itself: an older `epochd-seed` would call it not empty.
+        // Put no file into the data folder itself: the `epochd-seed` of 0.2.0 would call it not empty.
         for keys in [WAITING, tls::FOLDER] {
             keep_out_of_git(&data_dir.join(keys));
         }

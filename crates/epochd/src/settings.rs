@@ -200,9 +200,7 @@ impl NodeArgs {
     pub fn or_from_file(self, path: &Path) -> anyhow::Result<Self> {
         let read = || {
             let bytes = std::fs::read(path)?;
-            anyhow::Ok(String::from_utf8(
-                epoch_core::to_utf8(&bytes)?.into_owned(),
-            )?)
+            anyhow::Ok(epoch_core::decode_text(&bytes)?.into_owned())
         };
         let text = read()
             .with_context(|| format!("the settings file {} cannot be read", path.display()))?;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use epoch_core::{FENCE_TEXT_BYTES, FenceText, GrantHandle, KeySet, RootKey, Trust, to_utf8};
+use epoch_core::{FENCE_TEXT_BYTES, FenceText, GrantHandle, KeySet, RootKey, Trust, decode_text};
 use epoch_guard::document;
 use epoch_guard::object::Listing;
 use epoch_guard::postgres::split_hosts;
@@ -74,13 +74,11 @@ pub(crate) fn database_url(input: &[u8]) -> bool {
 /// Decodes the input as a text file of any encoding, such as a token, a certificate or settings.
 /// Only UTF-16 input counts as accepted.
 pub(crate) fn text_file(input: &[u8]) -> bool {
-    let Ok(Cow::Owned(converted)) = to_utf8(input) else {
+    let Ok(Cow::Owned(text)) = decode_text(input) else {
         return false;
     };
-    let text = str::from_utf8(&converted).expect("what was converted");
     // Check that nothing but a byte-order mark was dropped.
-    let dropped = input.len() - 2 * text.encode_utf16().count();
-    assert!(dropped == 0 || dropped == 2);
+    assert_eq!(input.len(), 2 + 2 * text.encode_utf16().count());
     true
 }
 

@@ -13,18 +13,16 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use tokio_util::sync::CancellationToken;
 
+use super::files::CLIENT_FILES;
 use super::listener::ListenerTls;
 use super::name::uris;
 use super::reload::{Config, Reload, Reloading};
 use super::verify::CallerVerifier;
 use super::{
-    ALPN_H2, ALPN_HTTP1, FOLDER, KeyedChain, TlsError, TlsFiles, distrust, own_keys, server_config,
+    ALPN_H2, ALPN_HTTP1, FOLDER, KeyedChain, TlsError, TlsFiles, distrust, renewal, server_config,
     validity,
 };
 use crate::connections::ConnectionHandle;
-
-/// The certificate, key and client CA in [`FOLDER`], which are used if the settings name none.
-pub(super) const FILES: [&str; 3] = ["server.pem", "server-key.pem", "client-ca.pem"];
 
 /// The caller of a client connection.
 #[derive(Debug, Clone)]
@@ -56,7 +54,7 @@ impl Config for ClientConfigs {
 impl ClientTls {
     /// Uses the given files, or else those in the data folder, or else plaintext.
     pub fn open(given: Option<&TlsFiles>, data_dir: &Path) -> Result<Self, TlsError> {
-        let [cert, key, ca] = FILES.map(|file| data_dir.join(FOLDER).join(file));
+        let [cert, key, ca] = CLIENT_FILES.map(|file| data_dir.join(FOLDER).join(file));
         let ca = ca.exists().then_some(ca);
         let in_folder = cert.exists().then_some(TlsFiles { cert, key, ca });
         let files = given.cloned().or(in_folder);
@@ -72,7 +70,7 @@ impl ClientTls {
     /// Stores a server certificate, which is for the current key or for `next`, and serves it.
     pub fn renew(&self, chain: &str, next: &TlsKey) -> anyhow::Result<()> {
         let tls = self.0.as_ref().context("it serves in plaintext")?;
-        tls.change(|files| own_keys::renew(files, chain, next))
+        tls.change(|files| renewal::renew(files, chain, next))
     }
 
     /// Returns the certificates for [`reload_on_change`](super::reload_on_change) to watch.

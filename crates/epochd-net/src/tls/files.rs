@@ -1,14 +1,24 @@
-//! This file reads certificates and keys from PEM files, and reports why they are unusable.
+//! This file reads and writes the PEM files of certificates and keys, and reports why they are
+//! unusable.
 
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use epochd_store::{RealFs, read_bounded};
+use anyhow::Context as _;
+use epoch_core::decode_text_lossy;
+use epochd_enrolment::TlsKey;
+use epochd_store::{FileSystem as _, RealFs, read_bounded, write_durably};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use super::FOLDER;
+
+/// A node's certificate and key, and the CAs of all nodes, in [`FOLDER`].
+pub(super) const PEER_FILES: [&str; 3] = ["peer.pem", "peer-key.pem", "peer-ca.pem"];
+/// The certificate, key and client CA in [`FOLDER`], which are used if the settings name none.
+pub(super) const CLIENT_FILES: [&str; 3] = ["server.pem", "server-key.pem", "client-ca.pem"];
 /// The size limit of a PEM file. It is larger than any chain or set of CAs.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
@@ -24,8 +34,6 @@ pub enum TlsError {
     Missing(PathBuf),
     #[error("{} cannot be read: check the path and the file's owner", epoch_core::path_unless_secret(.0))]
     Unreadable(PathBuf, #[source] io::Error),
-    #[error("{0} cannot be read")]
-    Encoding(PathBuf, #[source] epoch_core::EncodingError),
     #[error("{0} has no certificate in PEM (BEGIN CERTIFICATE), or a damaged one")]
     NoCertificate(PathBuf),
     #[error("{0} has no unencrypted private key in PEM (BEGIN PRIVATE KEY)")]
@@ -87,10 +95,10 @@ impl TlsFiles {
     }
 }
 
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+pub(super) fn read_text(path: &Path) -> Result<String, TlsError> {
     let bytes = read_bounded(&RealFs, path, FILE_BYTES_MAX)
         .map_err(|source| TlsError::Unreadable(path.into(), source))?;
-    decode(path, &bytes)
+    Ok(decode_text_lossy(&bytes).into_owned())
 }
 
 /// Like [`read_text`], but can also read from a pipe. A running node must not use it: the node
@@ -104,23 +112,12 @@ pub(super) fn read_text_once(path: &Path) -> Result<String, TlsError> {
     if file.read_to_end(&mut bytes).map_err(unreadable)? > FILE_BYTES_MAX {
         return Err(unreadable(io::ErrorKind::FileTooLarge.into()));
     }
-    String::from_utf8(decode(path, &bytes)?)
-        .map_err(|_not_pem| TlsError::NoCertificate(path.into()))
-}
-
-fn decode(path: &Path, bytes: &[u8]) -> Result<Vec<u8>, TlsError> {
-    let text = epoch_core::to_utf8(bytes);
-    Ok(text
-        .map_err(|source| TlsError::Encoding(path.into(), source))?
-        .into_owned())
-}
-
-pub(super) fn read_text(path: &Path) -> Result<String, TlsError> {
-    String::from_utf8(read(path)?).map_err(|_not_pem| TlsError::NoCertificate(path.into()))
+    Ok(decode_text_lossy(&bytes).into_owned())
 }
 
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
+    match CertificateDer::pem_slice_iter(read_text(path)?.as_bytes()).collect::<Result<Vec<_>, _>>()
+    {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Ok(_) | Err(_) => Err(TlsError::NoCertificate(path.into())),
     }
@@ -142,4 +139,25 @@ pub(super) fn roots_of(
         added.map_err(|source| TlsError::Root(path.into(), source))?;
     }
     Ok(roots)
+}
+
+pub(super) fn read_key(path: &Path) -> Result<TlsKey, TlsError> {
+    // Drop the parser's error, which could reveal parts of the key.
+    TlsKey::parse(&read_text(path)?).map_err(|_not_a_key| TlsError::NoKey(path.into()))
+}
+
+/// Writes a certificate, its key and the other end's CAs into a data folder.
+pub(super) fn install(data_dir: &Path, files: [&str; 3], texts: [&str; 3]) -> anyhow::Result<()> {
+    let folder = data_dir.join(FOLDER);
+    std::iter::zip(files, texts)
+        .try_for_each(|(file, text)| write_private(&folder.join(file), text))
+}
+
+/// Durably writes a file that only its owner can read. Creates its folder if needed, also for the
+/// owner only.
+pub fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
+    path.parent()
+        .map_or(Ok(()), |folder| RealFs.create_folder(folder))
+        .and_then(|()| write_durably(&RealFs, path, text.as_bytes()))
+        .with_context(|| format!("{} cannot be written", path.display()))
 }

@@ -12,21 +12,19 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier as _;
 use rustls::version::TLS13;
-use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_util::sync::CancellationToken;
 
+use super::files::PEER_FILES;
 use super::listener::ListenerTls;
 use super::reload::{Config, Reload, Reloading};
 use super::trust::{PeerTrust, chains_to, to_pem};
-use super::verify::{CallerVerifier, PeerVerifier, describe, dial_name};
+use super::verify::{CallerVerifier, PeerVerifier, describe, would_be_accepted};
 use super::{
-    ALPN_H2, FOLDER, KeyedChain, PeerName, TlsError, TlsFiles, distrust, files, own_keys, provider,
+    ALPN_H2, FOLDER, KeyedChain, PeerName, TlsError, TlsFiles, distrust, files, provider, renewal,
     server_config, validity, write_private,
 };
 use crate::connections::ConnectionHandle;
-
-/// A node's certificate and key, and the CAs of all nodes, in [`FOLDER`].
-pub(super) const FILES: [&str; 3] = ["peer.pem", "peer-key.pem", "peer-ca.pem"];
 
 /// Both ends of the connections between nodes.
 #[derive(Debug, Clone)]
@@ -62,7 +60,7 @@ impl PeerTls {
     /// Reads the certificates of the node `name` from its data folder. Fails if the other nodes
     /// would refuse them.
     pub fn open(data_dir: &Path, name: PeerName) -> Result<Self, TlsError> {
-        let [cert, key, ca] = FILES.map(|file| data_dir.join(FOLDER).join(file));
+        let [cert, key, ca] = PEER_FILES.map(|file| data_dir.join(FOLDER).join(file));
         let files = TlsFiles {
             cert,
             key,
@@ -108,7 +106,7 @@ impl PeerTls {
         let current = self.0.current();
         let chain = current.chain_pem();
         let endorse = || {
-            let key = own_keys::read(&current.key_file)?;
+            let key = files::read_key(&current.key_file)?;
             anyhow::Ok(key.endorse(&Certificate::parse(&chain)?, next)?)
         };
         PeerDescription {
@@ -123,7 +121,7 @@ impl PeerTls {
         self.0.change(|files| {
             check(self.0.current().name, chain, &self.cas().concat())
                 .context("its new peer certificate is not valid")?;
-            own_keys::renew(files, chain, next)
+            renewal::renew(files, chain, next)
         })
     }
 
@@ -235,23 +233,6 @@ pub(super) fn check(name: PeerName, certificate: &str, ca: &str) -> anyhow::Resu
     }
     let others = PeerVerifier::new(name.cluster_id, roots);
     Ok(would_be_accepted(name, &chain, &others)?)
-}
-
-/// Verifies this node's certificate as its peers will, so that the error appears here, with the
-/// file's name.
-pub(super) fn would_be_accepted(
-    name: PeerName,
-    chain: &[CertificateDer<'_>],
-    others: &PeerVerifier,
-) -> Result<(), rustls::Error> {
-    let (end_entity, intermediates) = chain
-        .split_first()
-        .ok_or(rustls::Error::NoCertificatesPresented)?;
-    let wanted = ServerName::try_from(dial_name(name.node))
-        .map_err(|_not_a_name| CertificateError::NotValidForName)?;
-    others
-        .verify_server_cert(end_entity, intermediates, &wanted, &[], UnixTime::now())
-        .map(|_verified| ())
 }
 
 #[cfg(test)]

@@ -6,14 +6,14 @@ use anyhow::{Context as _, Result, ensure};
 use epoch_core::{ClusterId, NodeId};
 use epochd_consensus::Addresses;
 use epochd_enrolment::{Authority, HostName, TlsKey};
-use epochd_store::{FileSystem as _, RealFs, write_durably};
 
-use super::{FOLDER, PeerName, PeerTrust, client, files, peer};
+use super::files::{self, CLIENT_FILES, PEER_FILES, install, write_private};
+use super::{PeerName, PeerTrust};
 
 // These files are written beside the nodes' folders.
-const PEER_CA_FILE: &str = peer::FILES[2];
+const PEER_CA_FILE: &str = PEER_FILES[2];
 const PEER_CA_KEY_FILE: &str = "peer-ca-key.pem";
-const CLIENT_CA_FILE: &str = client::FILES[2];
+const CLIENT_CA_FILE: &str = CLIENT_FILES[2];
 const CLIENT_CA_KEY_FILE: &str = "client-ca-key.pem";
 
 /// An existing CA that signs the nodes' certificates.
@@ -81,7 +81,7 @@ impl PeerCertificates {
         let certificate = self.ca.peer(self.cluster_id, node, &key.public())?;
         install(
             data_dir,
-            peer::FILES,
+            PEER_FILES,
             [&certificate, &key.private(), &self.ca.certificate],
         )
     }
@@ -102,7 +102,7 @@ impl PeerCertificates {
         let accepted = trust.admit(name, &certificate, &self.ca.certificate)?;
         install(
             data_dir,
-            peer::FILES,
+            PEER_FILES,
             [&accepted.pem, &key.private(), &self.ca.certificate],
         )?;
         Ok(accepted.missing_cas)
@@ -141,7 +141,7 @@ impl DevCertificates {
         let certificate = self.0.server(&names, &key)?;
         install(
             data_dir,
-            client::FILES,
+            CLIENT_FILES,
             [&certificate, &key.private(), &self.0.certificate],
         )
     }
@@ -166,22 +166,6 @@ fn read_authority(certificate_file: &Path, key_file: &Path) -> Result<Authority>
                 certificate_file.display()
             )
         })
-}
-
-/// Writes a certificate, its key and the other end's CAs into a data folder.
-pub(super) fn install(data_dir: &Path, files: [&str; 3], texts: [&str; 3]) -> Result<()> {
-    let folder = data_dir.join(FOLDER);
-    std::iter::zip(files, texts)
-        .try_for_each(|(file, text)| write_private(&folder.join(file), text))
-}
-
-/// Durably writes a file that only its owner can read. Creates its folder if needed, also for the
-/// owner only.
-pub fn write_private(path: &Path, text: &str) -> Result<()> {
-    path.parent()
-        .map_or(Ok(()), |folder| RealFs.create_folder(folder))
-        .and_then(|()| write_durably(&RealFs, path, text.as_bytes()))
-        .with_context(|| format!("{} cannot be written", path.display()))
 }
 
 #[cfg(test)]

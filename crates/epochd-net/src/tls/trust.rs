@@ -15,8 +15,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::PeerName;
-use super::peer::would_be_accepted;
-use super::verify::PeerVerifier;
+use super::verify::{PeerVerifier, would_be_accepted};
 
 /// The length of a CA's fingerprint. It can be short, because fingerprints only detect mistakes;
 /// the handshake decides who is admitted.

@@ -233,3 +233,20 @@ impl ServerCertVerifier for PeerVerifier {
         self.algorithms.supported_schemes()
     }
 }
+
+/// Verifies this node's certificate as its peers will, so that the error appears here, with the
+/// file's name.
+pub(super) fn would_be_accepted(
+    name: PeerName,
+    chain: &[CertificateDer<'_>],
+    others: &PeerVerifier,
+) -> Result<(), rustls::Error> {
+    let (end_entity, intermediates) = chain
+        .split_first()
+        .ok_or(rustls::Error::NoCertificatesPresented)?;
+    let wanted = ServerName::try_from(dial_name(name.node))
+        .map_err(|_not_a_name| CertificateError::NotValidForName)?;
+    others
+        .verify_server_cert(end_entity, intermediates, &wanted, &[], UnixTime::now())
+        .map(|_verified| ())
+}

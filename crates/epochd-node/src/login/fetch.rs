@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use epoch_core::{EncodingError, error_chain};
+use epoch_core::{NotText, decode_text, decode_text_lossy, error_chain};
 use epochd_machine::{IssuerKeys, TokenIssuer};
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Certificate, Client, StatusCode, Url, redirect};
@@ -36,8 +36,6 @@ pub enum KeyFetchError {
     IssuerUrl,
     #[error("{} cannot be read", file.display())]
     Credentials { file: PathBuf, source: io::Error },
-    #[error(transparent)]
-    CaEncoding(#[from] EncodingError),
     #[error("the CA is not a certificate in PEM")]
     CaNotPem,
     #[error("the system's CAs cannot be loaded; install ca-certificates")]
@@ -80,7 +78,7 @@ pub enum IssuerDocumentError {
     #[error("it is longer than {DOCUMENT_BYTES_MAX} bytes")]
     TooLong,
     #[error(transparent)]
-    Encoding(#[from] EncodingError),
+    Encoding(#[from] NotText),
     #[error("it is not JSON")]
     NotJson(#[from] serde_json::Error),
     #[error("its issuer is {0}, and the rule's must be exactly that")]
@@ -237,7 +235,7 @@ fn discovery_url(issuer: &str) -> Result<Url, KeyFetchError> {
 /// Returns the address of the key set that the issuer's discovery document names. The document was
 /// fetched from the URL `from`.
 fn key_set_url(document: &[u8], issuer: &str, from: &Url) -> Result<Url, IssuerDocumentError> {
-    let document: Value = serde_json::from_slice(&epoch_core::to_utf8(document)?)?;
+    let document: Value = serde_json::from_str(&decode_text(document)?)?;
     let named = &document["issuer"];
     if named != issuer {
         return Err(IssuerDocumentError::OtherIssuer(shown(named)));
@@ -302,7 +300,7 @@ fn bearer(file: &Path) -> io::Result<HeaderValue> {
 
 /// Parses the CAs that an issuer's server is verified with. There must be at least one.
 pub fn certificates(pem: &[u8]) -> Result<Vec<Certificate>, KeyFetchError> {
-    let all = Certificate::from_pem_bundle(&epoch_core::to_utf8(pem)?).ok();
+    let all = Certificate::from_pem_bundle(decode_text_lossy(pem).as_bytes()).ok();
     all.filter(|all| !all.is_empty())
         .ok_or(KeyFetchError::CaNotPem)
 }

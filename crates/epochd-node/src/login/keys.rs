@@ -10,7 +10,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use epoch_core::EncodingError;
+use epoch_core::{NotText, decode_text};
 use epochd_machine::{BoundedList, IdentityBoundError, IdentityText, IssuerKey, IssuerKeys};
 use serde_json::Value;
 
@@ -27,7 +27,7 @@ const UNCOMPRESSED_POINT: u8 = 4;
 pub enum KeySetError {
     /// The key set is not text.
     #[error(transparent)]
-    Encoding(#[from] EncodingError),
+    Encoding(#[from] NotText),
     /// The key set is not JSON, or has no list of keys.
     #[error(r#"it is not a JSON Web Key Set, {{"keys":[…]}}"#)]
     Form(#[source] Option<serde_json::Error>),
@@ -44,9 +44,8 @@ pub enum KeySetError {
 /// Parses a key set, and returns its supported signature keys. Other keys are skipped. The result is
 /// sorted, so that an issuer that reorders its keys causes no write.
 pub fn parse_set(json: &[u8]) -> Result<IssuerKeys, KeySetError> {
-    let json = epoch_core::to_utf8(json)?;
-    let set: Value =
-        serde_json::from_slice(&json).map_err(|error| KeySetError::Form(Some(error)))?;
+    let json = decode_text(json)?;
+    let set: Value = serde_json::from_str(&json).map_err(|error| KeySetError::Form(Some(error)))?;
     let listed = set["keys"].as_array().ok_or(KeySetError::Form(None))?;
     let mut keys: Vec<_> = listed.iter().filter_map(parse_key).collect();
     if keys.is_empty() && !listed.is_empty() {

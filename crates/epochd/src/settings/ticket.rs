@@ -51,5 +51,5 @@ fn read_file(path: &Path) -> anyhow::Result<Ticket> {
         "it is no regular file, and a node reads it more than once: give a file, or set EPOCHD_TICKET"
     );
     let bytes = read_bounded(&RealFs, path, FILE_BYTES_MAX)?;
-    Ok(String::from_utf8_lossy(&epoch_core::to_utf8(&bytes)?).parse()?)
+    Ok(epoch_core::decode_text(&bytes)?.parse()?)
 }
