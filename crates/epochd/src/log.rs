@@ -14,55 +14,6 @@ use self::queue::LineQueue;
 /// How long an exit waits for the last lines to be written.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
-/// Pairs of an older module name, which operators' log filters may still use, and the log target
-/// that the module's lines have today. The first match counts.
-const ALIASES: &[(&str, &str)] = &[
-    ("epoch_consensus", "epochd_consensus"),
-    ("epoch_store", "epochd_store"),
-    ("epochd::api::certify", "epochd_api::handlers::certify"),
-    ("epochd::api::grants", "epochd_api::handlers::grants"),
-    ("epochd::api", "epochd_api"),
-    ("epochd::backup_schedule", "epochd_node::backup_schedule"),
-    ("epochd::connections", "epochd_net::connections"),
-    (
-        "epochd::identity::refresh",
-        "epochd_node::access::issuer_keys",
-    ),
-    ("epochd::identity", "epochd_node::access::issuer_keys"),
-    (
-        "epochd::node::clock_status",
-        "epochd_node::monitoring::clock_status",
-    ),
-    ("epochd::node::denials", "epochd_node::access::denials"),
-    ("epochd::node::keys", "epochd_node::signing::keys"),
-    ("epochd::node::leases", "epochd_node::leases::table"),
-    (
-        "epochd::node::recall",
-        "epochd_node::leases::renewals::recover",
-    ),
-    (
-        "epochd::node::renewal_notes",
-        "epochd_node::leases::renewals::replicate",
-    ),
-    ("epochd::node::trust", "epochd_node::signing::trust"),
-    ("epochd::node::", "epochd_node::"),
-    ("epochd::tls", "epochd_net::tls"),
-    ("epochd::traces", "epochd_node::monitoring::traces"),
-];
-
-/// The modules of `epochd_node` that the filter name `epochd::node` covers. That name must not
-/// cover the whole crate, or else `epochd::node=off` would hide failed backups too.
-const FORMER_NODE_MODULES: &[&str] = &[
-    "access::denials",
-    "history",
-    "leader",
-    "leases",
-    "monitoring::clock_status",
-    "node",
-    "signing",
-    "start",
-];
-
 /// Set once the log has started.
 static QUEUE: OnceLock<LineQueue> = OnceLock::new();
 
@@ -158,12 +109,6 @@ fn directives(given: &str) -> String {
             None => level(part).to_owned(),
         })
         .collect();
-    let of_consensus = parts.iter().filter_map(|part| consensus_directive(part));
-    parts.splice(0..0, of_consensus.collect::<Vec<_>>());
-    let of_crates = parts.iter().filter_map(|part| aliased_directive(part));
-    parts.splice(0..0, of_crates.collect::<Vec<_>>());
-    let of_node = parts.iter().flat_map(|part| node_directives(part));
-    parts.splice(0..0, of_node.collect::<Vec<_>>());
     if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
         parts.push(if parts.is_empty() { "info" } else { "warn" }.to_owned());
     }
@@ -173,36 +118,6 @@ fn directives(given: &str) -> String {
         parts.push("openraft=off".to_owned());
     }
     parts.join(",")
-}
-
-/// If a directive names `epochd::raft` or a module in it, returns the equivalent directive for all
-/// of `epochd_consensus`.
-fn consensus_directive(part: &str) -> Option<String> {
-    let (module, level) = part.split_once('=').unwrap_or((part, "trace"));
-    let covers = module.starts_with("epochd::raft");
-    covers.then(|| format!("epochd_consensus={level}"))
-}
-
-/// If a directive names one of the [`ALIASES`], returns the equivalent directive for the current
-/// target.
-fn aliased_directive(part: &str) -> Option<String> {
-    ALIASES.iter().find_map(|(alias, target)| {
-        let rest = part.strip_prefix(alias)?;
-        Some(format!("{target}{rest}"))
-    })
-}
-
-/// If a directive names `epochd::node`, returns an equivalent directive for each of the
-/// [`FORMER_NODE_MODULES`].
-fn node_directives(part: &str) -> Vec<String> {
-    let (module, level) = part.split_once('=').unwrap_or((part, "trace"));
-    if module != "epochd::node" {
-        return Vec::new();
-    }
-    FORMER_NODE_MODULES
-        .iter()
-        .map(|module| format!("epochd_node::{module}={level}"))
-        .collect()
 }
 
 /// Translates the level names of syslog and Python, and leaves other words unchanged.
@@ -217,31 +132,7 @@ fn level(name: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use tracing::{Level, enabled};
-
     use super::*;
-
-    #[test]
-    fn a_filter_for_the_former_node_module_covers_only_its_own_lines() {
-        let filter = directives("info,epochd::node::denials=warn,epochd::node=off");
-        let log = tracing_subscriber::fmt().with_env_filter(filter).finish();
-        let _in_use = tracing::subscriber::set_default(log);
-        assert!(!enabled!(target: "epochd_node::leader", Level::WARN));
-        assert!(enabled!(target: "epochd_node::access::denials", Level::WARN));
-        assert!(enabled!(target: "epochd_node::access::issuer_keys", Level::WARN));
-        assert!(enabled!(target: "epochd_node::backup_schedule", Level::WARN));
-    }
-
-    #[test]
-    fn a_filter_for_a_crates_former_name_covers_its_lines() {
-        let filter = directives("warn,epoch_consensus=debug,epoch_store::checkpoint=off");
-        let log = tracing_subscriber::fmt().with_env_filter(filter).finish();
-        let _in_use = tracing::subscriber::set_default(log);
-        assert!(enabled!(target: "epochd_consensus::peers", Level::DEBUG));
-        assert!(!enabled!(target: "epochd_store::checkpoint::folder", Level::WARN));
-        assert!(enabled!(target: "epochd_store::log", Level::WARN));
-        assert!(!enabled!(target: "epochd_store::log", Level::INFO));
-    }
 
     #[test]
     fn no_spelling_of_a_filter_hides_errors() {
@@ -251,19 +142,7 @@ mod tests {
             ("err", "error,openraft=off"),
             ("wran", "wran,warn,openraft=off"),
             ("epochd=debug", "epochd=debug,warn,openraft=off"),
-            (
-                "info,epochd::raft=debug",
-                "epochd_consensus=debug,info,epochd::raft=debug,openraft=off",
-            ),
             ("info, openraft=warning", "info,openraft=warn"),
-            (
-                "info,epochd::tls::reload=off",
-                "epochd_net::tls::reload=off,info,epochd::tls::reload=off,openraft=off",
-            ),
-            (
-                "info,epochd::node::trust=off",
-                "epochd_node::signing::trust=off,info,epochd::node::trust=off,openraft=off",
-            ),
             ("off", "off,openraft=off"),
         ] {
             assert_eq!(directives(given), filter);
