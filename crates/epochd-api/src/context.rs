@@ -4,13 +4,11 @@
 use std::sync::Arc;
 
 use axum::http::Extensions;
-use epochd_machine::{Command, Format, Outcome};
+use epochd_machine::{Command, Outcome};
 use epochd_net::connections::{ConnectionHandle, LargeReply};
 use epochd_node::{Node, Source, Urgency};
 
-use crate::auth::access::AccessTarget;
 use crate::auth::credential::Credential;
-use crate::auth::needs::Rpc;
 use crate::error::{ApiError, Result, unexpected};
 
 /// The handlers' context: this node, and the caller of one request.
@@ -68,37 +66,6 @@ impl Api {
             return Err(ApiError::unread_replies());
         }
         Ok(())
-    }
-
-    /// Refuses the feature `what` if the cluster's storage format is below `needed`.
-    pub(crate) fn require_format(&self, needed: Format, field: &str, what: &str) -> Result<()> {
-        let format = self.node.state.read().format();
-        if format >= needed {
-            return Ok(());
-        }
-        let why = format!(
-            "{what} needs format {needed}, and this cluster is at format {format}: upgrade every \
-             node, and run `epochctl version raise --to {needed}`"
-        );
-        Err(ApiError::field(field, why))
-    }
-
-    /// Like [`require_format`](Self::require_format), for a field that was added to an existing
-    /// call. Call it before forwarding, because an older leader would ignore the field and carry
-    /// out the rest of the request.
-    pub(crate) async fn require_format_here(
-        &self,
-        rpc: Rpc,
-        target: AccessTarget<'_>,
-        needed: Format,
-        field: &str,
-        what: &str,
-    ) -> Result<()> {
-        if self.node.state.read().format() < needed {
-            // This node may not have applied the format raise yet, so catch up before refusing.
-            Box::pin(self.admit_current(rpc, target, false)).await?;
-        }
-        self.require_format(needed, field, what)
     }
 
     /// Replicates and applies a command. A refusal by the state machine becomes the error.

@@ -126,7 +126,7 @@ fn keep_alive_many(proto: &Proto, schemas: &mut Value) -> Option<Value> {
         rpcs::KEEP_ALIVE.needs,
         "Renews several sessions. Each keepalive gets one response, in order: with `ttl` if its \
          session was renewed, and otherwise with `reason`. If all are refused for one reason other \
-         than SESSION_EXPIRED and SESSION_STALLED, the call fails with it. Older nodes answer 404.",
+         than SESSION_EXPIRED and SESSION_STALLED, the call fails with it.",
         JSON,
         &schemas::reference("KeepAliveManyResponse"),
     );
@@ -142,7 +142,7 @@ fn losses_of_many(schemas: &mut Value) -> Value {
         "Streams the losses of several sessions. The lines are those of one session's stream. \
          SESSION_EXPIRED concerns only the line's session, which may have ended before the call. \
          The stream ends with its last session, or after a line with another reason. That line and \
-         the heartbeats have an empty `session_id`. Older nodes answer 404.",
+         the heartbeats have an empty `session_id`.",
         NDJSON,
         &schemas::reference("KeepAliveResponse"),
     );

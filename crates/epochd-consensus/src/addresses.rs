@@ -46,8 +46,8 @@ impl Consensus {
         self.peers.directory.lock().take_own()
     }
 
-    /// Returns the addresses that this node or a reachable peer is actually using. `None` for an older
-    /// node, which announces none.
+    /// Returns the addresses that this node or a reachable peer is actually using. `None` while that
+    /// node is starting.
     pub fn addresses_in_use(&self, node: NodeId) -> Option<Addresses> {
         let is_current = node == self.identity.me || self.is_reachable(node);
         let directory = self.peers.directory.lock();
@@ -61,11 +61,6 @@ impl Consensus {
         let directory = self.peers.directory.lock();
         let recorded = directory.book.recorded(node)?;
         (*recorded != in_use).then(|| recorded.clone())
-    }
-
-    /// Whether a peer's last message shows that its version cannot follow a change of addresses.
-    pub fn ignores_moves(&self, peer: NodeId) -> bool {
-        self.peers.directory.lock().is_older(peer)
     }
 
     /// Returns the address changes (moves) that the leader may record. A move qualifies once the moved

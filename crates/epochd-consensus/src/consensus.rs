@@ -26,6 +26,7 @@ use crate::shared_protocol::ProtocolNow;
 use crate::storage::snapshots::SnapshotStore;
 use crate::timing::{APPLIED_POLL, OUTCOME_WITHIN, Timing};
 use crate::type_config::{Proposal, Raft};
+use crate::types::ProcessId;
 use crate::types::{self};
 use crate::{Bootstrap, Host, SharedState};
 
@@ -82,14 +83,19 @@ impl Consensus {
         self.identity.envelope(to, Bytes::new())
     }
 
-    /// Checks a peer's envelope against this node and the connection's certificate. Returns the
-    /// sender.
+    /// Checks a peer's envelope against this node and the connection's certificate, and
+    /// refuses an outdated peer. Returns the sender.
     pub fn check_from<T>(
         &self,
         request: &Request<T>,
         envelope: &Option<Envelope>,
     ) -> Result<NodeId, Status> {
-        Ok(self.identity.check_from(request, envelope)?.from)
+        let envelope = self.identity.check_from(request, envelope)?;
+        let process = ProcessId(envelope.process);
+        self.peers
+            .outdated
+            .check_sender(envelope.from, process, None)?;
+        Ok(envelope.from)
     }
 
     pub(crate) fn protocol(&self) -> ProtocolNow<'_> {

@@ -23,7 +23,7 @@
 //! | caught up | Of a node: it applies what the leader commits within a moment. Otherwise it is *behind*. |
 //! | stalled | Of a follower: it is behind or unreachable, and makes no progress. |
 //! | stretched | Of a time-out: extended by the measured round trip and flush time. |
-//! | older node | A peer that runs an earlier release, during a rolling upgrade. |
+//! | outdated | Of a peer's process: it cannot read the lowest format that this version serves, and is refused. |
 //!
 //! # Files
 //!
@@ -40,7 +40,7 @@
 //! | Raft's messages | `peers/client.rs`, `peers/link.rs`, `peers/service.rs`, `peers/identity.rs`, `peers/grpc_status.rs` | openraft's network interface; sending; receiving; checking the sender; errors for the peer. |
 //! | Connections | `peers/network.rs`, `peers/streams.rs`, `peers/connect_tries.rs`, `peers/reconnect.rs` | One for each kind of traffic; reusing streams; detecting a failure to connect; retrying. |
 //! | Addresses | `addresses.rs`, `addresses/book.rs`, `addresses/directory.rs`, `addresses/news.rs`, `addresses/file.rs` | Finding peers that have moved; records and moves; which address is called; what pings say of them; storing them. |
-//! | Pings | `peers/ping.rs`, `peers/gossip.rs`, `peers/reports.rs`, `peers/outages.rs` | Sending and answering; handshakes and state hashes; status reports; logging failures. |
+//! | Pings | `peers/ping.rs`, `peers/gossip.rs`, `peers/reports.rs`, `peers/outages.rs`, `peers/outdated.rs` | Sending and answering; handshakes and state hashes; status reports; logging failures; refusing outdated peers. |
 //! | Followers | `protocol/catch_up.rs`, `protocol/links.rs`, `peers/progress.rs`, `peers/stalled.rs` | Whether they are caught up; whether they reach each other; their last progress; reporting those that make none. |
 //! | Snapshot transfer | `peers/snapshot_send.rs`, `peers/snapshot_receive.rs`, `peers/snapshot_inbox.rs`, `peers/snapshot_fetch.rs` | Sending; receiving; the partial one; fetching one before Raft starts. |
 //! | What openraft 0.9 lacks | `openraft_09/` | One file each: pre-vote, heartbeats that wait for no disk, stepping down, leader transfer, delayed commit notices, a bounded log probe, and initializing after a vote. |
@@ -66,7 +66,7 @@
 //! - Heartbeats, pings and reads wait for no disk (`openraft_09/heartbeat_worker.rs`).
 //! - Persist, then answer. A failure to persist ends the process (`storage/log.rs`).
 //! - A commit index is a flushed entry of the present leader (`storage/log_status.rs`).
-//! - The log is purged only below the older of two complete snapshots (`storage/retention.rs`).
+//! - The log is purged only below the earlier of two complete snapshots (`storage/retention.rs`).
 //! - [`Host::saving`] can flush the history before a state is stored (`storage/background.rs`).
 #![expect(clippy::result_large_err, reason = "openraft's own error types")]
 
@@ -112,6 +112,7 @@ pub use os::{Worker, blocking};
 pub use peers::connect_tries::ConnectTries;
 pub use peers::identity::Sender;
 pub use peers::network::{PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES, Traffic};
+pub use peers::outdated::OutdatedPeer;
 pub use peers::reports::KeyReport;
 pub use peers::service::PeerServer;
 pub use peers::streams::PeerStreams;

@@ -8,6 +8,7 @@ pub(crate) mod identity;
 pub(crate) mod link;
 pub(crate) mod network;
 pub(crate) mod outages;
+pub(crate) mod outdated;
 mod ping;
 pub(crate) mod progress;
 mod reconnect;

@@ -46,7 +46,7 @@ use self::voters::Voters;
 use self::votes::OwnCampaign;
 use crate::clock::Reading;
 use crate::plant;
-use crate::timing::{ANSWER_VALID_FOR, DEFER_FOR, FLUSH_ASSUMED, IDLE_PING_AFTER, QUIET, Timing};
+use crate::timing::{ANSWER_VALID_FOR, DEFER_FOR, IDLE_PING_AFTER, QUIET, Timing};
 use crate::types::LogId;
 use crate::wire::decode;
 
@@ -101,15 +101,12 @@ struct PeerStatus {
     /// When this node sent the ping.
     sent: Duration,
     arrived: Duration,
-    /// Whether the peer's log has more than the first entry. An older node also reports true if it
-    /// has merely voted.
-    has_later_entries: bool,
     has_leader: bool,
     knows_time: bool,
     quiet: bool,
     round_trips: Samples,
-    /// The peer's flush time. `None` for an older node, which reports none.
-    flush: Option<Duration>,
+    /// The peer's flush time.
+    flush: Duration,
     /// The flush time of the fastest quorum that the peer could lead if this node were left out.
     flush_without_me: Option<Duration>,
     slow_disk: bool,
@@ -211,17 +208,12 @@ impl Protocol {
         let status = PeerStatus {
             sent,
             arrived,
-            has_later_entries: last_log_id > Some(LogId::default())
-                || answer.initialized && answer.flush_us.is_none(),
             has_leader: answer.has_leader,
             knows_time: answer.knows_time,
             quiet: answer.quiet,
             round_trips: known.unwrap_or_default().with(self.since(sent)),
-            flush: answer.flush_us.map(Duration::from_micros),
-            flush_without_me: match answer.flush_us {
-                Some(_) => answer.flush_without_you_us.map(Duration::from_micros),
-                None => Some(FLUSH_ASSUMED),
-            },
+            flush: Duration::from_micros(answer.flush_us()),
+            flush_without_me: answer.flush_without_you_us.map(Duration::from_micros),
             slow_disk: answer.slow_disk,
             stuck: answer.stuck,
             last_log_id,
@@ -280,13 +272,6 @@ impl Protocol {
     /// Returns the last log id on a peer's disk, according to its last answer.
     pub(crate) fn last_log_id_of(&self, peer: NodeId) -> Option<LogId> {
         self.peers.get(&peer)?.last_log_id
-    }
-
-    /// Whether `peer` accepts entries that its leader has not flushed yet. An older node expects
-    /// them on the leader's disk, and would declare the leader lost after a crash.
-    pub(crate) fn accepts_unflushed(&self, peer: NodeId) -> bool {
-        let answer = self.answer_since(peer, self.valid_since());
-        answer.is_some_and(|status| status.flush.is_some())
     }
 
     fn answer_since(&self, peer: NodeId, since: Duration) -> Option<&PeerStatus> {

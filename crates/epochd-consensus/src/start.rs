@@ -23,6 +23,7 @@ use crate::peers::gossip::Gossip;
 use crate::peers::identity::NodeIdentity;
 use crate::peers::network::Peers;
 use crate::peers::outages::Outages;
+use crate::peers::outdated::OutdatedPeers;
 use crate::peers::progress::Progress;
 use crate::peers::reports::Reports;
 use crate::peers::snapshot_fetch::fetch_snapshot;
@@ -169,6 +170,7 @@ impl Consensus {
             pings: Arc::default(),
             directory,
             outages: Outages::new(me),
+            outdated: OutdatedPeers::default(),
         };
         let raft = Raft::new(me, raft_config(&config)?, peers.clone(), log, machine).await;
         let consensus = Self {

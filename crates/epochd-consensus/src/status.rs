@@ -11,7 +11,7 @@ use epoch_proto::raft::{Disk, DiskSpace, HistoryFinding, LostPeriod, OverdueBack
 use epochd_machine::{Format, Leadership, Readable};
 
 use crate::timing::FLUSH_HANGS_AFTER;
-use crate::{CannotLead, Consensus, KeyReport, StoredSnapshot, TimeEstimate, clock};
+use crate::{CannotLead, Consensus, KeyReport, OutdatedPeer, StoredSnapshot, TimeEstimate, clock};
 
 /// This binary's version. All crates of the workspace have the same version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -76,7 +76,7 @@ impl Consensus {
         self.protocol().round_trip_to(peer)
     }
 
-    /// Returns how long a flush usually takes on this node, or on a reachable peer that reports it.
+    /// Returns how long a flush usually takes on this node, or on a reachable peer.
     pub fn usual_flush_of(&self, node: NodeId) -> Option<Duration> {
         let is_current = node == self.identity.me || self.is_reachable(node);
         self.last_known_flush_of(node).filter(|_| is_current)
@@ -186,11 +186,12 @@ impl Consensus {
     /// Whether this node, or a reachable peer, follows the leader so closely that a quorum could rely
     /// on it without waiting.
     pub fn is_caught_up(&self, node: NodeId) -> bool {
-        // Prefer a peer's own report, because only that peer knows what it has applied.
-        let reported = self.peers.reports.lock().caught_up(node);
-        let follows = reported.unwrap_or_else(|| self.protocol().is_caught_up(node));
-        let is_reachable = node == self.identity.me || self.is_reachable(node);
-        follows && is_reachable && !self.is_left_behind(node)
+        let follows = match node == self.identity.me {
+            true => self.protocol().is_caught_up(),
+            // Go by the peer's own report, because only that peer knows what it has applied.
+            false => self.is_reachable(node) && self.peers.reports.lock().is_caught_up(node),
+        };
+        follows && !self.is_left_behind(node)
     }
 
     /// Returns the voters that `peer` cannot reach, although both they and `peer` follow the leader.
@@ -204,6 +205,12 @@ impl Consensus {
     /// if there is one.
     pub fn awaited_link(&self) -> Option<NodeId> {
         self.protocol().awaited_link()
+    }
+
+    /// Returns the refusal of a member whose program is too old, if there is one.
+    pub fn outdated_member(&self) -> Option<OutdatedPeer> {
+        let mut members = self.other_members().into_keys();
+        members.find_map(|peer| self.peers.outdated.check_receiver(peer).err())
     }
 
     /// Whether a peer has told this node that it was removed. A removed node cannot learn this from
@@ -318,8 +325,8 @@ impl Consensus {
     }
 
     /// Returns the `nodes` that cannot read `format`, each with the formats that it can read, or
-    /// with `None` if it has not reported them recently. The leader checks this before it raises
-    /// the format or adds a member.
+    /// with `None` if it has not reported them recently. The leader checks this before an
+    /// operator's raise of the format, and before it promotes a member.
     pub fn cannot_read(
         &self,
         format: Format,

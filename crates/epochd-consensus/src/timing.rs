@@ -62,9 +62,6 @@ pub(crate) const PROBE_DISK_AFTER: Duration = ms(4_000);
 pub(crate) const FLUSH_SHOWN_AFTER: Duration = ms(1_000);
 /// A disk *hangs* if a flush has run for this long. Candidates then expect no vote from its node.
 pub(crate) const FLUSH_HANGS_AFTER: Duration = ms(epoch_proto::health::FLUSH_HANGS_MS);
-/// The flush time that is assumed for an older node, which reports none. It is high, so that only a
-/// leader whose flush takes several seconds resigns in favour of such a node.
-pub(crate) const FLUSH_ASSUMED: Duration = ms(1_000);
 /// A voter's disk is slow if its flush time exceeds the sum of three terms: this factor times the flush
 /// time of a majority without that voter, [`SLOW_DISK_MARGIN`], and a round trip. Such a voter does not
 /// campaign, and resigns as leader.
@@ -247,8 +244,8 @@ pub(crate) const FETCH_PAUSE_MAX: Duration = ms(5_000);
 // Catching up.
 
 /// A node has caught up once it reaches a commit index soon after the leader announced that index.
-/// "Soon" is this time plus the time of [`CAUGHT_UP_COMMITS`] commits. The margin allows for an
-/// older peer. Such a peer reports its position only in pings, so the report comes late.
+/// "Soon" is this time plus the time of [`CAUGHT_UP_COMMITS`] commits. The margin allows for the
+/// time between two checks, and for a busy node.
 pub(crate) const CAUGHT_UP_WITHIN: Duration = ms(400);
 /// How many commit times a caught-up follower may lag by. An entry waits for the running append,
 /// for its own append, and for the append that announces its commit.

@@ -1,7 +1,7 @@
 //! The bytes of Raft's values, between peers and on disk.
 //!
 //! Invariant: these bytes never change. Otherwise a node could not read its own log after an upgrade,
-//! nor talk to an older peer. They are the postcard encoding of the structs in `forms`, and tests pin
+//! nor talk to a peer of 0.2.0. They are the postcard encoding of the structs in `forms`, and tests pin
 //! them. openraft's own types have no serde implementation in this build, so no upgrade of openraft can
 //! change a byte.
 

@@ -111,9 +111,9 @@ pub struct Description {
     /// another certificate, or if it serves in plaintext.
     pub server_certificate: Option<String>,
     /// A new public key for the next server certificate, as PEM. It is valid as long as
-    /// `challenge`. Nodes of the first release offer none.
+    /// `challenge`.
     pub next_server_key: Option<String>,
-    /// `None` for a waiting node, and for a node of the first release.
+    /// `None` for a waiting node.
     pub peer: Option<PeerDescription>,
     /// Whether the node belongs to a cluster.
     pub standing: Standing,
@@ -234,14 +234,6 @@ mod tests {
             let delivery: Delivery = serde_json::from_str(text).unwrap();
             assert_eq!(serde_json::to_string(&delivery).unwrap(), text);
         }
-    }
-
-    #[test]
-    fn the_description_of_a_released_node_offers_no_new_keys() {
-        let text = r#"{"challenge":"c","server_certificate":null,"standing":{"waiting":
-            {"addresses":["a","b","c"],"keys":{"peer":"p","signing":"s"},"format":4}}}"#;
-        let description: Description = serde_json::from_str(text).unwrap();
-        assert!(description.next_server_key.is_none() && description.peer.is_none());
     }
 
     #[test]

@@ -17,10 +17,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use epoch_proto::raft::OverdueBackup;
-use epoch_proto::v1::StatusRequest;
 use epochd_consensus::{StoredSnapshot, clock};
 use epochd_store::{AddBackupError, BackupFolder, RealFs};
-use tonic::Request;
 
 use crate::config::BackupSettings;
 use crate::detached;
@@ -137,7 +135,7 @@ impl Schedule {
             return Ok(());
         };
         // Catch up first, so that the backup has everything that was acknowledged before `now_s`.
-        self.node.catch_up(Request::new(StatusRequest {})).await?;
+        self.node.catch_up().await?;
         let snapshot = self.node.consensus.backup().await?;
         self.check_room(snapshot.clone(), now_s).await?;
         let adding = self.on_disk(move |folder| folder.add(snapshot.chunks()?, now_s, since_s));

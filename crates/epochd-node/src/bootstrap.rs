@@ -13,11 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use epoch_core::{BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle};
+use epoch_core::{
+    BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle, decode_text,
+};
 use epochd_consensus::Addresses;
 use epochd_consensus::offline::StoredAddresses;
-use epochd_machine::commands::{AddToken, BeginHistory, GrantPermission, PutBundle, RaiseFormat};
-use epochd_machine::{Command, Format, Permission, Prefix, TokenHash, TokenLabel, Verbs};
+use epochd_machine::commands::{AddToken, GrantPermission, PutBundle};
+use epochd_machine::{Command, Format, Permission, Prefix, State, TokenHash, TokenLabel, Verbs};
 use epochd_net::tls::PeerName;
 use epochd_store::{HOW_TO_REPLACE, RealFs, read_bounded};
 use serde::{Deserialize, Serialize};
@@ -147,8 +149,8 @@ impl BootstrapFile {
         self.bundle.as_deref().map(SignedBundle::parse).transpose()
     }
 
-    /// The first commands of a new cluster's log.
-    pub(crate) fn first_commands(&self) -> Vec<Command> {
+    /// The first commands of an incarnation's log. `state` is empty, or comes from a backup.
+    pub(crate) fn first_commands(&self, state: &State) -> Vec<Command> {
         let Ok(Some(bundle)) = self.bundle() else {
             return Vec::new();
         };
@@ -156,10 +158,8 @@ impl BootstrapFile {
             by: None,
             bundle: Arc::new(bundle),
         })];
-        let formats = (Format::SECOND.0..=self.raise_to.unwrap_or(0)).map(Format);
-        commands.extend(formats.map(|to| Command::RaiseFormat(RaiseFormat { by: None, to })));
-        if self.raise_to >= Some(Format::THIRD.0) {
-            commands.push(BeginHistory.into());
+        if let Some(format) = self.raise_to {
+            commands.extend(state.commands_to_reach(Format(format)));
         }
         if let Some(operator) = &self.operator {
             let principal = || operator.principal.clone();
@@ -228,18 +228,17 @@ impl BootstrapFile {
             ),
         };
         // An operator's editor may have added a byte-order mark, or saved it as UTF-16.
-        let bytes =
-            &*epoch_core::to_utf8(&bytes).with_context(|| format!("{file} cannot be read"))?;
+        let text = decode_text(&bytes).with_context(|| format!("{file} cannot be read"))?;
         ensure!(
-            !matches!(serde_json::from_slice(bytes), Ok(Header { format: 1 })),
+            !matches!(serde_json::from_str(&text), Ok(Header { format: 1 })),
             "{file} was made by a version without trust bundles, and its cluster cannot be taken \
              over: make a new one with `epochd init`, in another folder"
         );
-        Self::parse(bytes).map_err(|why| anyhow!("{file}: {why:#}; put the file back, {REPAIR}"))
+        Self::parse(&text).map_err(|why| anyhow!("{file}: {why:#}; put the file back, {REPAIR}"))
     }
 
-    fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
-        let bootstrap: Self = serde_json::from_slice(bytes)?;
+    fn parse(text: &str) -> anyhow::Result<Self> {
+        let bootstrap: Self = serde_json::from_str(text)?;
         bootstrap.check()?;
         Ok(bootstrap)
     }

@@ -22,8 +22,6 @@ use std::sync::Arc;
 
 use epoch_proto::raft::HistoryFinding;
 use epoch_proto::v1;
-use epochd_machine::Format;
-use epochd_machine::commands::BeginHistory;
 use futures::future::join_all;
 
 pub use self::peers::HistoryServer;
@@ -31,29 +29,6 @@ pub use self::rollbacks::check_rollbacks_file;
 use crate::node::Node;
 
 impl Node {
-    /// Begins the history, if the cluster's format supports it and there is none yet. Call it on
-    /// the leader. After a failure, the next round of checkpoints tries again.
-    pub async fn begin_history(&self) {
-        let is_due = |state: &epochd_machine::State| {
-            state.format() >= Format::THIRD && state.history().is_none()
-        };
-        // Wait until every peer reports its version. A build that reports no version may support
-        // format 3 but not the history, and would stop at the command that begins the history.
-        let all_can = || {
-            self.consensus
-                .other_members()
-                .keys()
-                .all(|peer| self.consensus.version_of(*peer).is_some())
-        };
-        let is_due = is_due(&self.state.read());
-        if is_due
-            && all_can()
-            && let Some(leadership) = self.serving()
-        {
-            drop(self.commit(leadership, vec![BeginHistory.into()]).await);
-        }
-    }
-
     pub(crate) fn history_status(&self) -> Option<v1::HistoryStatus> {
         let state = self.state.read();
         let report = self.history.store.report();

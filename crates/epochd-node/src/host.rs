@@ -38,7 +38,6 @@ impl NodeHost {
                 self.metrics.grants.increment(1);
             }
             StateEvent::AttemptReplaced => self.metrics.attempts_replaced.increment(1),
-            StateEvent::TaskEvicted => self.metrics.tasks_evicted.increment(1),
             _ => {}
         }
     }

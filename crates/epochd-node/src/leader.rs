@@ -1,13 +1,17 @@
 //! Starts and ends this node's service as leader.
 //!
-//! A leader serves only once it has applied an empty batch of its own and the state has a trust
-//! bundle. Leaderships are compared by the whole leader id, never by role or term alone.
+//! Invariant: a leader serves only once it has applied an empty batch of its own, and the state has a
+//! trust bundle, a history, and at least [`Format::LOWEST_SERVED`]. So no handler asks whether the
+//! cluster has a rule of that format.
+//!
+//! Leaderships are compared by the whole leader id, never by role or term alone.
 
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use epochd_consensus::{clock, plant};
-use epochd_machine::{Leadership, Outcome};
+use epochd_machine::{Command, Format, Leadership, Outcome};
 
 use crate::leases::renewals::{RecoveredRenewals, RenewalRecovery};
 use crate::leases::takeover::Takeover;
@@ -157,26 +161,49 @@ fn still_leads(node: &Node, leadership: Leadership) -> bool {
     node.consensus.leading() == Some(leadership)
 }
 
-/// Commits an empty batch, and then the bootstrap file's first commands if the state has no trust
-/// bundle. Returns early if the leadership ends.
+/// Commits an empty batch, and then the commands that the state needs before a leader may serve.
+/// Returns early if the leadership ends.
 async fn establish(node: &Node, leadership: Leadership) {
     let mut commands = Vec::new();
     while still_leads(node, leadership) {
-        match node.commit(leadership, commands.clone()).await {
-            Ok(Ok(outcomes)) => {
-                if node.state.read().bundle().is_some() {
-                    return;
-                }
-                for outcome in &outcomes {
-                    if let Outcome::Refused(refusal) = outcome {
-                        tracing::error!(%refusal, "one of the seed's first commands was refused");
-                    }
-                }
-                commands = node.bootstrap.first_commands();
+        // After a failure the batch may still commit. So the next batch is empty, and shows whether
+        // the commands are still needed.
+        let Ok(Ok(outcomes)) = node.commit(leadership, mem::take(&mut commands)).await else {
+            tokio::time::sleep(RETRY).await;
+            continue;
+        };
+        for outcome in &outcomes {
+            if let Outcome::Refused(refusal) = outcome {
+                tracing::error!(
+                    %refusal,
+                    "cannot serve: one of the seed's first commands, or the raise of the format, \
+                     was refused"
+                );
             }
-            Ok(Err(_)) | Err(_) => tokio::time::sleep(RETRY).await,
+        }
+        match commands_before_serving(node) {
+            Some(needed) => commands = needed,
+            None => return,
         }
     }
+}
+
+/// Returns the commands that the state needs before a leader may serve, or `None` if it is ready.
+///
+/// Unlike an operator's raise of the format, this one waits for no member. A member that is down for
+/// good can be removed only by a leader that serves. The quorum that commits the raise can read it,
+/// because consensus refuses every peer that cannot.
+fn commands_before_serving(node: &Node) -> Option<Vec<Command>> {
+    let state = node.state.read();
+    if state.bundle().is_none() {
+        return Some(node.bootstrap.first_commands(&state));
+    }
+    let (from, to) = (state.format(), Format::LOWEST_SERVED);
+    if from < to {
+        tracing::info!(node = node.id, %from, %to, "raising the format");
+    }
+    let commands = state.commands_to_reach(to);
+    (!commands.is_empty()).then_some(commands)
 }
 
 /// Tries to start serving under `leadership`, as if the recovery of renewal times had just ended

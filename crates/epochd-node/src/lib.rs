@@ -7,7 +7,7 @@
 //! | Start | `node.rs`, `start.rs` | [`Node`], which all tasks and handlers share; building it and spawning its tasks. |
 //! | | `bootstrap.rs`, `bootstrap/join_token.rs`, `foundation.rs` | The file that says which node of which cluster a folder is; the join token; locking and reading the folder. |
 //! | | `config.rs`, `program.rs` | The settings, and what else a node needs of its program. |
-//! | Writes | `leader.rs` | Starting and ending service as leader. |
+//! | Writes | `leader.rs` | Starting and ending service as leader; raising a low format first. |
 //! | | `proposer.rs`, `proposer/turns.rs` | Batching commands into log entries; each connection's part of an entry, and the limits of that. |
 //! | | `host.rs` | Where the events of an applied entry go. |
 //! | Reads | `reads/leadership_checks.rs`, `reads/catch_up.rs` | Confirming the leadership; making any node's state current (Raft's read index). |

@@ -175,8 +175,7 @@ impl Node {
 
     /// Whether the end of this session is to be logged as a stall.
     pub fn has_stalled(&self, session: SessionKey) -> bool {
-        let is_logged = self.state.read().history().is_some();
-        is_logged && self.leases().has_stalled(session)
+        self.leases().has_stalled(session)
     }
 
     /// Locks the leader's leases.

@@ -66,7 +66,7 @@ pub(crate) fn generate(sources: &Path, out: &Path) -> Result<()> {
             "epochd.v1.Record.value",
             "#[serde(with = \"crate::base64url::option\")]",
         );
-    // Older JSON clients refuse unknown fields, so these are left out when they are empty.
+    // The manual shows these lists as optional: JSON leaves them out when they are empty.
     for list in [
         "KeepAliveResponse.lost",
         "Node.cannot_reach",
@@ -79,8 +79,7 @@ pub(crate) fn generate(sources: &Path, out: &Path) -> Result<()> {
             "#[serde(skip_serializing_if = \"Vec::is_empty\")]",
         );
     }
-    // Always leave `peer_cas` out of JSON. Older clients refuse unknown fields, and this list is never
-    // empty, so they would refuse every answer.
+    // Only `epochctl cluster form` needs `peer_cas`, and it calls over gRPC. JSON has no such field.
     builder = builder.field_attribute(
         "epochd.v1.MembersResponse.peer_cas",
         "#[serde(skip_serializing)]",

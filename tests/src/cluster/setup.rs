@@ -64,6 +64,18 @@ impl Cluster {
         Self::of(LocalCluster::init(&binary("epochd")?, 1, arguments)?)
     }
 
+    /// Makes a cluster that has never started begin at `format`, as the `init` of that format's
+    /// release would.
+    pub fn seeded_at(self, format: u8) -> Result<Self> {
+        for id in self.ids() {
+            let file = self.folder(id).join("seed.json");
+            let mut seed: Value = serde_json::from_slice(&fs::read(&file)?)?;
+            seed["raise_to"] = format.into();
+            fs::write(file, seed.to_string())?;
+        }
+        Ok(self)
+    }
+
     /// See [`LocalCluster::restored`].
     pub fn restored(&self, backup: &Path, skew_ms: i64) -> Result<Self> {
         Self::of(self.local.restored(backup, skew_ms)?)

@@ -103,7 +103,7 @@ impl Cluster {
     /// Makes a node purge every entry that it has applied, so that a stopped peer needs a snapshot.
     /// Returns the size of the node's newest snapshot in bytes.
     ///
-    /// A node purges only up to the older of two snapshots. A backup triggers a snapshot if an entry
+    /// A node purges only up to the earlier of two snapshots. A backup triggers a snapshot if an entry
     /// was applied since the last one.
     pub async fn purge_log(&self, id: u64) -> Result<u64> {
         let node = self.client(id)?;

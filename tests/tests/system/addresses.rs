@@ -142,7 +142,7 @@ async fn a_stored_cluster_of_format_3_moves_as_a_whole_and_loses_nothing() -> Re
     let client = cluster.client(2)?;
     let status = client.cluster().await?;
     assert_eq!(status["incarnation"], stored["incarnation"]);
-    assert_eq!(status["format"], 3);
+    assert_eq!(status["format"], 5);
     assert_eq!(Value::from(client.scopes("", 100).await?), list["scopes"]);
     cluster.stop_and_compare().await
 }

@@ -57,7 +57,7 @@ fn write(reports: &mut Reports, guard: &SqliteGuard, grant: &JsonGrant) -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn epochs_rise_over_two_restores_of_one_backup_and_older_ones_are_refused() -> Result<()> {
+async fn epochs_rise_over_two_restores_of_one_backup_and_earlier_ones_are_refused() -> Result<()> {
     const VOID: Option<Reason> = Some(Reason::IncarnationVoid);
     let scope = Scope::parse(SCOPE)?;
     // The first cluster keeps running throughout.

@@ -57,8 +57,7 @@ async fn check_resume_is_refused(cluster: &Cluster, run: &JsonGrant) -> Result<(
     for node in cluster.clients() {
         let answer = node.post("/v1/resume", &resume(run)).await?;
         let is_unknown_call = answer.status == 404;
-        let causes = ["needs format 6", "the leader runs an older version"];
-        let names_cause = causes.iter().any(|cause| answer.text.contains(cause));
+        let names_cause = answer.text.contains("needs format 6");
         ensure!(is_unknown_call || names_cause, "{answer:?}");
         assert_eq!(node.scope(&run.scope).await?["epoch"], run.epoch);
     }
@@ -121,6 +120,36 @@ mod optimised {
             ensure!(errors.is_empty(), "node {id}: {errors:?}");
             ensure!(cluster.metric(id, "epochd_sessions").await? >= IDLE_SESSIONS);
         }
+        cluster.stop_and_compare().await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs release builds: run scripts/test long"]
+    async fn the_last_release_at_format_1_is_raised_by_its_first_upgraded_leader() -> Result<()> {
+        let old = last_release()?;
+        let mut cluster = Cluster::of(LocalCluster::init(&old, 3, &["--format", "1"])?)?
+            .started()
+            .await?;
+        let mut load = Load::start(&cluster, 8, 200).await?;
+        let [_, upgraded, _] = cluster.roles().await?;
+        cluster.epochd = binary("epochd")?;
+        ensure!(cluster.terminate(upgraded).await?.success());
+        cluster.start_all().await?;
+        load.wait_for_grants(200).await?;
+        assert_eq!(cluster.client(upgraded)?.cluster().await?["format"], 1);
+
+        let leader = cluster.leader_client().await?;
+        leader.transfer_leader(&json!({"node": upgraded})).await?;
+        for node in cluster.clients() {
+            eventually!(node.cluster().await?["format"] == 5);
+        }
+        // The last release reads the raised format, so the node can go back.
+        cluster.epochd = old;
+        ensure!(cluster.terminate(upgraded).await?.success());
+        cluster.start_all().await?;
+        load.wait_for_grants(200).await?;
+        load.finish(&cluster).await?;
+        cluster.epochd = binary("epochd")?;
         cluster.stop_and_compare().await
     }
 

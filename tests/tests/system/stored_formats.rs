@@ -1,4 +1,4 @@
-//! Data that earlier versions stored still opens completely.
+//! Data that earlier versions stored still opens completely, and its leader raises it to format 5.
 //!
 //! `tests/samples/format-N.tar.gz` holds what the first release of format N wrote. It has the
 //! folders of three nodes (snapshots, checkpoints and a log after them) that were stopped while a
@@ -13,7 +13,6 @@
 
 mod fifth;
 
-use std::cell::Cell;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
@@ -25,7 +24,7 @@ use epoch_tests::eventually;
 use epoch_tests::json_client::JsonClient;
 use epoch_tests::ports::Ports;
 use epoch_tests::report::{Byline, Reports, pinned_guard};
-use epochd_machine::Format;
+use epochd_machine::{Format, Rule};
 use serde_json::{Value, json};
 
 use crate::addresses::{move_nodes, place};
@@ -60,7 +59,7 @@ async fn the_folders_and_the_backup_of_format_4_open_whole_and_are_raised() -> R
     tokio::try_join!(cluster.start_all(), restored.start_all())?;
 
     for client in [cluster.client(2)?, restored.client(1)?] {
-        assert_eq!(client.cluster().await?["format"], 4);
+        eventually!(client.cluster().await?["format"] == Format::LOWEST_SERVED.0);
         let record = client
             .get("/v1/record", &[("scope", "jobs/1")])
             .await?
@@ -86,9 +85,7 @@ async fn the_folders_and_the_backup_of_format_4_open_whole_and_are_raised() -> R
         assert_eq!(ended[0]["cause"], "revoked");
     }
 
-    // Once the format is raised, even a grant from before the raise can use request ids to order
-    // its writes.
-    raise_to_newest(client).await?;
+    // Even a grant from before the raise can use request ids to order its writes.
     let tenant = client.with_token(Some(read("team-a.token")?.trim_end()));
     let (session, epoch) = (&held[0]["session_id"], &held[0]["epoch"]);
     for (request_id, status) in [(2, 200), (1, 422)] {
@@ -99,6 +96,7 @@ async fn the_folders_and_the_backup_of_format_4_open_whole_and_are_raised() -> R
             .await?;
         ensure!(answer.status == status, "{answer:?}");
     }
+    raise_to_newest(client).await?;
     restored.unharmed()?;
     cluster.stop_and_compare().await
 }
@@ -130,14 +128,16 @@ async fn open_sample(format: u8) -> Result<()> {
     restored.call_as(token.trim_end());
     tokio::try_join!(cluster.start_all(), restored.start_all())?;
 
-    check_tasks(&cluster, format).await?;
-    check_identity([&cluster, &restored], format).await?;
+    for either in [&cluster, &restored] {
+        for client in either.clients() {
+            eventually!(client.cluster().await?["format"] == Format::LOWEST_SERVED.0);
+        }
+    }
     let client = cluster.client(2)?;
     assert_eq!(
         Value::from(client.scopes("", 100).await?),
         read("list.json")?["scopes"]
     );
-    assert_eq!(client.cluster().await?["format"], format);
     let record = client.get("/v1/record", &[("scope", SCOPE)]).await?.ok()?;
     // The value is "checkpoint 41" in base64.
     assert_eq!(record["value"], "Y2hlY2twb2ludCA0MQ");
@@ -151,24 +151,24 @@ async fn open_sample(format: u8) -> Result<()> {
     );
     client.release(SCOPE, session, epoch).await?.ok()?;
     ensure!(number(&client.acquire(SCOPE, session, 100).await?.ok()?, "epoch")? > epoch);
-    match Format(format) < Format::THIRD {
-        true => raise_under_load(&cluster, session).await?,
-        false => {
-            for client in cluster.clients() {
-                let stored = grants(
-                    &client,
-                    &[("scope", "past/job"), ("holder", "operator/past")],
-                )
-                .await?;
-                assert_eq!(Value::from(stored), read("history.json")?["grants"]);
-            }
-            raise_to_newest(client).await?;
-            client
-                .raw("DELETE", &format!("/v1/sessions/{session}"), "")
-                .await?
-                .ok()?;
-            assert_eq!(client.scope(SCOPE).await?["held"], false);
+    if Rule::IDENTITY_RULES.holds_at(Format(format)) {
+        check_identity([&cluster, &restored]).await?;
+    }
+    if Rule::HISTORY.holds_at(Format(format)) {
+        let query = [("scope", "past/job"), ("holder", "operator/past")];
+        for client in cluster.clients() {
+            let stored = grants(&client, &query).await?;
+            assert_eq!(Value::from(stored), read("history.json")?["grants"]);
         }
+    }
+    raise_to_newest(client).await?;
+    let close = format!("/v1/sessions/{session}");
+    client.raw("DELETE", &close, "").await?.ok()?;
+    assert_eq!(client.scope(SCOPE).await?["held"], false);
+    if !Rule::HISTORY.holds_at(Format(format)) {
+        // The history began at the raise. It has the stored grants that have ended since.
+        let ended = grants(client, &[("scope", "jobs/10")]).await?;
+        assert_eq!(ended[0]["cause"], "closed");
     }
 
     let (client, scope) = (restored.client(1)?, Scope::parse("reports/research-note")?);
@@ -193,90 +193,21 @@ async fn open_sample(format: u8) -> Result<()> {
     cluster.unharmed()
 }
 
-/// Before format 4, every node refuses a task, and names the format that tasks need.
-async fn check_tasks(cluster: &Cluster, format: u8) -> Result<()> {
-    let open = json!({"holder": "operator/c", "ttl": "10m", "task": "job", "attempt": 2});
-    for client in cluster.clients() {
-        let answer = client.post("/v1/sessions", &open).await?.text;
-        let is_refused = answer.contains("a task needs format 4");
-        ensure!(is_refused == (Format(format) < Format::FOURTH), "{answer}");
-    }
-    Ok(())
-}
-
-/// The stored rule and key accept their token. A cluster of an earlier format refuses rules, and
-/// advises `version raise`.
-async fn check_identity(clusters: [&Cluster; 2], format: u8) -> Result<()> {
+/// The stored rule and key accept their token.
+async fn check_identity(clusters: [&Cluster; 2]) -> Result<()> {
+    let jwt = fs::read_to_string(clusters[0].path().join("workload.jwt"))?;
     for cluster in clusters {
-        let client = cluster.client(1)?;
-        if Format(format) < Format::THIRD {
-            let rule = json!({"name": "n", "issuer": "i", "audience": "a", "subject": "s", "principal": "p"});
-            let refused = client.post("/v1/identity/put", &rule).await?;
-            ensure!(refused.text.contains("version raise"), "{}", refused.text);
-        } else {
-            let jwt = fs::read_to_string(clusters[0].path().join("workload.jwt"))?;
-            let caller = client.with_token(Some(&jwt)).get("/v1/whoami", &[]).await?;
-            assert_eq!(caller.ok()?["principal"], "ci:acme/reports");
-        }
+        let workload = cluster.client(1)?.with_token(Some(&jwt));
+        let caller = workload.get("/v1/whoami", &[]).await?;
+        assert_eq!(caller.ok()?["principal"], "ci:acme/reports");
     }
     Ok(())
 }
 
 async fn raise_to_newest(client: &JsonClient) -> Result<()> {
-    for format in 2..=Format::NEWEST.0 {
+    for format in Format::LOWEST_SERVED.0..=Format::NEWEST.0 {
         let raise = json!({"format": format});
         eventually!(client.post("/v1/format/raise", &raise).await?.status == 200);
     }
-    Ok(())
-}
-
-/// The history begins at the raise of the format, and includes the stored grants that end
-/// afterwards.
-async fn raise_under_load(cluster: &Cluster, session: &str) -> Result<()> {
-    let (client, is_raised) = (cluster.client(1)?, Cell::new(false));
-    let refused = client.get("/v1/history", &[]).await?.text;
-    ensure!(refused.contains("version raise --to 3"), "{refused}");
-    let raise = async {
-        raise_to_newest(client).await?;
-        is_raised.set(true);
-        anyhow::Ok(())
-    };
-    let work = async |worker| {
-        let (scope, mut after) = (format!("load/{worker}"), Vec::new());
-        let session = client.open("operator/load", "10m").await?;
-        for request_id in 1.. {
-            let epoch = number(
-                &client.acquire(&scope, &session, request_id).await?.ok()?,
-                "epoch",
-            )?;
-            after.extend(is_raised.get().then_some(epoch));
-            client.release(&scope, &session, epoch).await?.ok()?;
-            if after.len() == 5 {
-                break;
-            }
-        }
-        for client in cluster.clients() {
-            let logged = grants(&client, &[("scope", &scope)]).await?;
-            ensure!(
-                logged
-                    .iter()
-                    .take(5)
-                    .rev()
-                    .map(|it| &it["epoch"])
-                    .eq(&after),
-                "{logged:?}"
-            );
-        }
-        anyhow::Ok(())
-    };
-    tokio::try_join!(futures::future::try_join_all((0..4).map(work)), raise)?;
-    client
-        .raw("DELETE", &format!("/v1/sessions/{session}"), "")
-        .await?
-        .ok()?;
-    assert_eq!(
-        grants(client, &[("scope", "jobs/10")]).await?[0]["cause"],
-        "closed"
-    );
     Ok(())
 }

@@ -1,31 +1,27 @@
-//! Rolling upgrades: the cluster's format is raised under load, and a version that cannot read the
-//! new format stops and says so.
+//! Upgrades: a leader raises a low format by itself, an operator raises it further under load, and a
+//! version that cannot read the new format stops and says so.
+
+use std::fs;
 
 use anyhow::{Result, ensure};
-use epoch_tests::cluster::{Cluster, LeaderChange, array};
+use epoch_tests::cluster::{Cluster, LeaderChange, array, number};
+use epoch_tests::grants::JsonGrant;
 use epoch_tests::load::Load;
+use epoch_tests::ports::Ports;
 use epoch_tests::{eventually, procfs, wait};
 use serde_json::json;
+
+use crate::addresses::{move_nodes, place};
 
 /// Makes a node act as a version that also reads format 7.
 const NEXT_FORMAT: &str = "EPOCHD_NEXT_FORMAT";
 const TOO_OLD: &str = "this cluster is at format 7, this version reads 1 to 6: use a newer one";
 
-/// Raises a cluster from format 1 to the newest real format. The verb `metrics` needs format 3.
+/// Raises a cluster from format 5 to the newest real format.
 async fn raise_to_newest(cluster: &Cluster) -> Result<()> {
-    let grant = [
-        "permission",
-        "grant",
-        "scraper",
-        "--all",
-        "--verbs",
-        "metrics",
-    ];
-    let refused = cluster.epochctl(&grant).await?.stderr;
-    ensure!(refused.contains("version raise --to 3"), "{refused}");
     let too_far = cluster.epochctl(&["version", "raise", "--to", "7"]).await?;
     ensure!(too_far.stderr.contains("reads 1 to 6"), "{too_far:?}");
-    assert_eq!(cluster.leader_client().await?.cluster().await?["format"], 1);
+    assert_eq!(cluster.leader_client().await?.cluster().await?["format"], 5);
     let raise = ["version", "raise", "--to", "6"];
     // Retry, because the leader refuses the raise until it has had a ping from every node.
     eventually!(cluster.epochctl_ok(&raise).await?.contains("format 6"));
@@ -62,8 +58,51 @@ async fn set_limits_and_restart(cluster: &mut Cluster, id: u64, principal: &str)
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test all"]
+async fn a_leader_raises_a_closed_cluster_to_format_5_while_a_member_is_down() -> Result<()> {
+    let (mut cluster, ports) = (Cluster::stored("format-3")?, Ports::claim()?);
+    move_nodes(&mut cluster, &[1, 2, 3].map(|id| (id, place(&ports, id)))).await?;
+    let token = fs::read_to_string(cluster.path().join("operator.token"))?;
+    cluster.call_as(token.trim_end());
+    cluster.start_node(1)?;
+    cluster.start_node(2)?;
+    cluster.all_ready().await?;
+    assert_eq!(cluster.leader_client().await?.cluster().await?["format"], 5);
+    let audit = cluster.client(1)?.get("/v1/audit", &[]).await?.ok()?;
+    for target in ["format 4", "format 5"] {
+        let records = array(&audit, "records")?.iter();
+        let raises: Vec<_> = records.filter(|it| it["target"] == target).collect();
+        ensure!(raises.len() == 1 && raises[0]["result"] == "ok", "{audit}");
+    }
+
+    cluster.start_all().await?;
+    eventually!(cluster.client(3)?.cluster().await?["format"] == 5);
+    cluster.stop_and_compare().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test all"]
+async fn every_node_refuses_a_resume_until_format_6() -> Result<()> {
+    let cluster = Cluster::init()?.seeded_at(5)?;
+    let mut cluster = cluster.started().await?;
+    let run = JsonGrant::acquire(cluster.client(1)?, "run").await?;
+    let resume = json!({
+        "scope": run.scope, "session_id": run.session, "epoch": run.epoch, "request_id": 1, "step": 1,
+    });
+    for node in cluster.clients() {
+        let refused = node.post("/v1/resume", &resume).await?;
+        ensure!(refused.text.contains("version raise --to 6"), "{refused:?}");
+        assert_eq!(node.scope(&run.scope).await?["epoch"], run.epoch);
+    }
+    raise_to_newest(&cluster).await?;
+    let resumed = cluster.client(1)?.post("/v1/resume", &resume).await?.ok()?;
+    ensure!(number(&resumed["grant"], "epoch")? > run.epoch);
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result<()> {
-    let mut cluster = Cluster::init_as(&["--format", "1"])?;
+    let mut cluster = Cluster::init()?.seeded_at(5)?;
     cluster.arguments = ["--snapshot-log-bytes", "4096"].map(str::to_owned).into();
     cluster.start_all().await?;
     let mut load = Load::start(&cluster, 8, 200).await?;

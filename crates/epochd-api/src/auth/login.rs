@@ -58,7 +58,7 @@ impl Api {
     }
 
     /// Fails if the caller's token has become invalid during the call. The error is `NoLeader`,
-    /// which clients of all versions retry. The retry carries the client's current token, or is
+    /// which clients retry. The retry carries the client's current token, or is
     /// refused.
     pub(crate) fn check_token_still_valid(&self) -> Result<()> {
         if self.credential.token_hash().is_none() {
@@ -87,10 +87,7 @@ impl Api {
         let may_come = match self.remote_leader(Duration::ZERO) {
             Ok(None) => self.node.look_for_key(&refusal, KeyAsker::Stranger).await,
             Ok(Some(leader)) => match leader.forward(v1::WhoAmIRequest {}).await {
-                Ok(_) => {
-                    let asking = tonic::Request::new(v1::StatusRequest {});
-                    self.node.catch_up(asking).await.is_err()
-                }
+                Ok(_) => self.node.catch_up().await.is_err(),
                 Err(error) => error.reason != Reason::Unauthenticated,
             },
             Err(_no_leader) => true,

@@ -53,11 +53,10 @@ impl Api {
         if changed {
             check_wildcards(all.values().chain([&new])).map_err(ApiError::invalid)?;
             check_free(node, &new, &all).map_err(ApiError::invalid)?;
-            // Skip the checks if the node already answers at the new addresses. Recording such
+            // Skip the check if the node already answers at the new addresses. Recording such
             // addresses is always safe, and it lets an operator undo an earlier change.
             let called_at = view.members.get(&node).map(|member| &member.addresses);
             if restart_needed || called_at != Some(&new) {
-                self.check_all_follow_moves(view)?;
                 self.check_majority_without(view, node, &new)?;
             }
             let nodes = BTreeMap::from([(node, new.clone())]);
@@ -72,19 +71,6 @@ impl Api {
             peer: new.peer,
             admin: new.admin,
         })
-    }
-
-    /// Refuses the change if a member runs a version that ignores address changes.
-    fn check_all_follow_moves(&self, view: &ClusterView) -> Result<()> {
-        let mut members = view.members.keys();
-        let Some(older) = members.find(|id| self.node.consensus.ignores_moves(**id)) else {
-            return Ok(());
-        };
-        let why = format!(
-            "node {older} runs an older version, which cannot follow a change of addresses; \
-             upgrade every node"
-        );
-        Err(ApiError::new(Reason::NotReady, why))
     }
 
     /// Refuses the change unless a majority of voters would still work if `node` never came back.

@@ -37,6 +37,7 @@ impl Api {
         if self.forwarded {
             return Ok(v1::StatusResponse {
                 applied: self.node.read_index().await?,
+                // A follower of 0.2.0 checks this field.
                 leader: Some(self.node.id),
                 ..v1::StatusResponse::default()
             });
@@ -47,8 +48,7 @@ impl Api {
 
     /// Waits until this node has applied every write that the cluster has acknowledged.
     pub(crate) async fn catch_up(&self) -> Result<()> {
-        let asking = self.credential.forwarded_with(v1::StatusRequest {});
-        self.node.catch_up(asking).await.map_err(|why| {
+        self.node.catch_up().await.map_err(|why| {
             let message = format!("this node may lack acknowledged writes: {why}");
             ApiError::new(why.reason(), message)
         })
@@ -107,13 +107,12 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::RAISE_FORMAT, AccessTarget::Nothing)?;
         // Asking for a format below the current one is no error, because a set-up script may name a
-        // format that is older than a new cluster's.
+        // format that is lower than a new cluster's.
         if to < self.node.state.read().format() {
             return Ok(v1::RaiseFormatResponse { raised: false });
         }
         self.check_readable_by_all(to)?;
         let raised = self.operate(RaiseFormat { by, to }).await?;
-        self.node.begin_history().await;
         Ok(v1::RaiseFormatResponse { raised })
     }
 

@@ -2,15 +2,14 @@
 //! only one commit.
 //!
 //! Invariant: if the reply to the Open has no grant, an ordinary acquire with the same request id
-//! determines the outcome. The reply therefore needs no field for a refusal, and a node that
-//! ignores the acquire is merely slower.
+//! determines the outcome. The reply therefore needs no field for a refusal.
 
 use std::time::Duration;
 
 use epoch_core::{RequestId, Scope};
 use epoch_proto::v1;
 use epochd_machine::commands::{Open, OpenAndAcquire};
-use epochd_machine::{Command, Format, GrantTerms, IssuedGrant, Ttl};
+use epochd_machine::{Command, GrantTerms, IssuedGrant, Ttl};
 use tokio::time::timeout;
 
 use crate::auth::access::AccessTarget;
@@ -51,15 +50,14 @@ impl Api {
         })
     }
 
-    /// Builds the command for an admitted Open, including its acquire if the cluster's format
-    /// allows. The state machine checks the permission for the scope.
+    /// Builds the command for an admitted Open, including its acquire if it has one. The state
+    /// machine checks the permission for the scope.
     pub(super) async fn open_command(
         &self,
         open: Open,
         first: Option<&FirstAcquire>,
     ) -> Result<Command> {
-        let Some(first) = first.filter(|_| self.node.state.read().format() >= Format::FOURTH)
-        else {
+        let Some(first) = first else {
             return Ok(open.into());
         };
         let target = AccessTarget::Scope(&first.scope);

@@ -8,7 +8,6 @@ use std::ops::ControlFlow;
 use epoch_core::{Reason, Scope};
 use epoch_proto::v1;
 use epochd_history::{Cause, EndedGrant, LoggedGrant, Query, Scopes, start_ms};
-use epochd_machine::Format;
 use epochd_node::events::watch::WatchFilter;
 use epochd_store::history::{SegmentError, View};
 
@@ -198,16 +197,14 @@ impl Api {
         Ok(reply)
     }
 
-    /// Fails, with the reason, if the cluster keeps no history yet.
+    /// Fails if this node's state has no history yet. A leader begins it before it serves.
     fn require_history(&self) -> Result<()> {
         if self.node.state.read().history().is_some() {
             return Ok(());
         }
-        // If there is no leader, report that error and not the format: a node that has just started may
-        // not have applied the format raise yet.
         self.node.leader()?;
-        self.require_format(Format::THIRD, "format", "the history of grants")?;
-        let why = "the history begins once every node is up and runs this version";
+        let why = "the history has not begun on this node: it has just started, or the upgrade of the \
+                   nodes is not finished";
         Err(ApiError::verbatim(Reason::NoLeader, why.to_owned()))
     }
 

@@ -4,7 +4,7 @@ use epoch_core::trimmed;
 use epoch_proto::v1;
 use epochd_machine::commands::{PutIdentityRule, PutIssuerKeys, RemoveIdentityRule};
 use epochd_machine::{
-    BoundedList, ClaimMatch, Format, ISSUER_CA_BYTES_MAX, IdentityRule, IdentityText, IdentityView,
+    BoundedList, ClaimMatch, ISSUER_CA_BYTES_MAX, IdentityRule, IdentityText, IdentityView,
     IssuerKeys, IssuerSource, TokenIssuer,
 };
 use epochd_node::login::{fetch, keys, rule, shared_keys};
@@ -29,7 +29,6 @@ impl Api {
             return leader.forward(request).await;
         }
         let by = self.admit(rpcs::PUT_IDENTITY_RULE, AccessTarget::Nothing)?;
-        self.require_format(Format::THIRD, "name", "an identity rule")?;
         let name = rule.issuer.clone();
         let known = self.node.state.read().identity();
         let replaced = known.rules().any(|old| old.name == rule.name);
@@ -103,7 +102,6 @@ impl Api {
         let name = text("name", &request.name)?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::REMOVE_IDENTITY_RULE, AccessTarget::Nothing)?;
-        self.require_format(Format::THIRD, "name", "an identity rule")?;
         let removed = self.operate(RemoveIdentityRule { by, name }).await?;
         Ok(v1::RemoveIdentityRuleResponse { removed })
     }

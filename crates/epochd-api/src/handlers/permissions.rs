@@ -35,7 +35,6 @@ impl Api {
         }
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::GRANT_PERMISSION, AccessTarget::Nothing)?;
-        self.require_format(verbs.format(), "verbs", &verbs.to_string())?;
         let known = self.node.state.read().identity();
         if verbs.has(Verb::Operate)
             && let Some(rule) = known.rules().find(|rule| rule.reserves(principal.as_str()))
@@ -132,28 +131,6 @@ impl Api {
         request: v1::SetLimitsRequest,
     ) -> Result<v1::SetLimitsResponse> {
         let principal = parse::principal(&request.principal)?;
-        let record_bytes = request.limits.and_then(|limits| limits.record_bytes);
-        if record_bytes.is_some() {
-            self.require_format_here(
-                rpcs::SET_LIMITS,
-                AccessTarget::Nothing,
-                Format::FOURTH,
-                "record_bytes",
-                "a limit on records",
-            )
-            .await?;
-        }
-        let tasks = request.limits.and_then(|limits| limits.tasks);
-        if tasks.is_some() {
-            self.require_format_here(
-                rpcs::SET_LIMITS,
-                AccessTarget::Nothing,
-                Format::FIFTH,
-                "tasks",
-                "a limit on tasks",
-            )
-            .await?;
-        }
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::SET_LIMITS, AccessTarget::Nothing)?;
         let limits = limits_of(request.limits.as_ref(), self.node.state.read().format());
@@ -163,9 +140,10 @@ impl Api {
             limits,
         };
         self.operate(command).await?;
+        // Clients of 0.2.0 take a missing echo to mean that the node has ignored that limit.
         Ok(v1::SetLimitsResponse {
-            record_bytes,
-            tasks,
+            record_bytes: request.limits.and_then(|limits| limits.record_bytes),
+            tasks: request.limits.and_then(|limits| limits.tasks),
         })
     }
 
@@ -196,8 +174,7 @@ impl Api {
     }
 }
 
-/// Converts the limits in a request to the state machine's type. A proposal may use only the fields of
-/// the cluster's current `format`, so the caller must have checked that `format` allows those fields.
+/// Converts the limits in a request to the state machine's type. `format` is the cluster's.
 fn limits_of(limits: Option<&v1::Limits>, format: Format) -> Limits {
     let Some(limits) = limits.filter(|limits| **limits != v1::Limits::default()) else {
         return Limits::default();
@@ -225,7 +202,6 @@ fn principal_message(state: &State, principal: &Principal) -> v1::Principal {
     let limits = state.limits(principal);
     let record_bytes = state.record_usage(&Some(principal.clone())).bytes as u64;
     let tasks = state.retried_tasks(&Some(principal.clone()));
-    let has_tasks = tasks > 0 && state.format() >= Format::FIFTH;
     v1::Principal {
         principal: principal.to_string(),
         permissions: permission_messages(state, principal),
@@ -246,12 +222,12 @@ fn principal_message(state: &State, principal: &Principal) -> v1::Principal {
             tasks: limits.tasks,
         }),
         record_bytes: (record_bytes > 0).then_some(record_bytes),
-        tasks: u32::try_from(tasks).ok().filter(|_| has_tasks),
+        tasks: u32::try_from(tasks).ok().filter(|tasks| *tasks > 0),
     }
 }
 
 /// Returns the value of an extra field that a principal's limits have only in the test format
-/// `Format::DRILL`. Upgrade drills use this field to write data that an older node cannot read.
+/// `Format::DRILL`. Upgrade drills use this field to write data that a node without that format cannot read.
 fn limits_marker(format: Format) -> Option<u32> {
     (format >= Format::DRILL).then_some(format.0.into())
 }

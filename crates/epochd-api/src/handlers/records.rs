@@ -3,7 +3,7 @@
 use epoch_core::{IntentId, Reason, RequestId, Scope};
 use epoch_proto::{CALL_ID_PREFIX, v1};
 use epochd_machine::commands::{Sweep, WriteRecord};
-use epochd_machine::{Format, IntentDigest, Outcome, ScopeRecord, State, Value};
+use epochd_machine::{IntentDigest, Outcome, ScopeRecord, State, Value};
 
 use crate::auth::access::AccessTarget;
 use crate::auth::needs::Rpc;
@@ -23,7 +23,7 @@ impl Api {
     ) -> Result<v1::PutRecordResponse> {
         let value = Value::new(&request.value).in_field("value")?;
         let ttl = request.ttl.as_ref().map(parse::record_ttl).transpose()?;
-        let (id, request_id) = self.write_ids(request.intent_id.as_deref(), request.request_id)?;
+        let (id, request_id) = write_ids(request.intent_id.as_deref(), request.request_id)?;
         let write = WriteRecord {
             intent: id.as_ref().map(|id| match ttl {
                 Some(_) => IntentDigest::of_expiring(id, &value),
@@ -38,12 +38,6 @@ impl Api {
             ttl,
             request_id,
         };
-        if ttl.is_some() {
-            let target = AccessTarget::Scope(&write.scope);
-            let what = "a record's lifetime";
-            self.require_format_here(rpcs::PUT_RECORD, target, Format::FOURTH, "ttl", what)
-                .await?;
-        }
         forward_unless_leader!(self, request);
         let is_named = request.intent_id.is_some();
         match self.write_record(rpcs::PUT_RECORD, write, is_named).await? {
@@ -64,7 +58,7 @@ impl Api {
         &self,
         request: v1::DeleteRecordRequest,
     ) -> Result<v1::DeleteRecordResponse> {
-        let (id, request_id) = self.write_ids(request.intent_id.as_deref(), request.request_id)?;
+        let (id, request_id) = write_ids(request.intent_id.as_deref(), request.request_id)?;
         let write = WriteRecord {
             intent: id.as_ref().map(|id| IntentDigest::of(id, None)),
             is_call_id: id.as_ref().is_some_and(is_call_id),
@@ -96,32 +90,9 @@ impl Api {
         }
     }
 
-    /// Returns a write's intent id, and the request id that orders it among the grant's writes.
-    /// Below format 5, writes are unordered and the request id is dropped. If the caller gives no
-    /// intent id, one is derived from the request id, so that a retry is recognised as a replay.
-    fn write_ids(
-        &self,
-        intent_id: Option<&str>,
-        request_id: Option<u64>,
-    ) -> Result<(Option<IntentId>, Option<RequestId>)> {
-        let request_id = request_id.map(parse::request_id).transpose()?;
-        let request_id = request_id.filter(|_| self.node.state.read().format() >= Format::FIFTH);
-        let intent_id = match (intent_id, request_id) {
-            (Some(text), _) => Some(parse::intent_id(text)?),
-            (None, Some(id)) => Some(parse::intent_id(&format!("{CALL_ID_PREFIX}request-{id}"))?),
-            (None, None) => None,
-        };
-        Ok((intent_id, request_id))
-    }
-
     /// Admits and proposes a put or a delete. `is_named` says whether the caller chose the intent
     /// id.
-    async fn write_record(
-        &self,
-        rpc: Rpc,
-        mut write: WriteRecord,
-        is_named: bool,
-    ) -> Result<Outcome> {
+    async fn write_record(&self, rpc: Rpc, write: WriteRecord, is_named: bool) -> Result<Outcome> {
         let WriteRecord {
             scope,
             session,
@@ -133,22 +104,8 @@ impl Api {
         if let Ok(grant) = current {
             self.claim(&grant);
         }
-        // Before format 4, an intent id that was generated for a single call is stored like any other
-        // intent id.
-        let is_fourth = self.node.state.read().format() >= Format::FOURTH;
-        write.is_call_id &= is_fourth;
-        epochd_consensus::plant!(RecordWritesUnordered => write.request_id = None);
-        match self.propose(write.clone()).await {
-            // A delete stores its intent id. Before format 4, a cluster at its record limit refuses the
-            // delete if that id takes more space than the deleted value frees. The refusal proves that
-            // the delete is not a replay, so propose it again without the intent id. It then needs no
-            // space.
-            Err(error)
-                if error.reason == Reason::RecordLimit && write.value.is_none() && !is_fourth =>
-            {
-                write.intent = None;
-                self.propose(write).await
-            }
+        let write = epochd_consensus::plant!(RecordWritesUnordered, write => WriteRecord { request_id: None, ..write });
+        match self.propose(write).await {
             Err(error) if error.reason == Reason::IntentReused && !is_named => {
                 let why = "the request id was used before, for another write of this grant";
                 Err(ApiError::new(Reason::RequestIdReused, why))
@@ -247,6 +204,22 @@ impl ExpiryCheck {
     fn add(&mut self, state: &State, scope: &Scope, record: &ScopeRecord) {
         self.may_have_expired |= state.has_expired(scope, record, self.real_ms.unwrap_or(u64::MAX));
     }
+}
+
+/// Returns a write's intent id, and the request id that orders it among the grant's writes. If the
+/// caller gives no intent id, one is derived from the request id, so that a retry is recognised as a
+/// replay.
+fn write_ids(
+    intent_id: Option<&str>,
+    request_id: Option<u64>,
+) -> Result<(Option<IntentId>, Option<RequestId>)> {
+    let request_id = request_id.map(parse::request_id).transpose()?;
+    let intent_id = match (intent_id, request_id) {
+        (Some(text), _) => Some(parse::intent_id(text)?),
+        (None, Some(id)) => Some(parse::intent_id(&format!("{CALL_ID_PREFIX}request-{id}"))?),
+        (None, None) => None,
+    };
+    Ok((intent_id, request_id))
 }
 
 /// Whether an intent id was generated to identify one call, rather than chosen by the application.

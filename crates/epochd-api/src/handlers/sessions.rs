@@ -49,9 +49,6 @@ impl Api {
         let first = first.map(|first| self.parse_first_acquire(first));
         let first = first.transpose()?;
         let arrived = clock::boot();
-        if attempt.is_some() {
-            self.require_tasks(rpcs::OPEN, Some(&holder)).await?;
-        }
         forward_unless_leader!(self, request);
         // A caller with a credential owns its session even while the cluster has no permissions, so
         // that it keeps the session when the first permission is granted.

@@ -4,7 +4,7 @@ use epoch_core::{AttemptNumber, GrantHandle, Holder, StepNumber};
 use epoch_proto::v1;
 use epochd_consensus::plant;
 use epochd_machine::commands::{GivenUp, Resume};
-use epochd_machine::{Format, Outcome};
+use epochd_machine::{Outcome, Rule};
 
 use crate::auth::access::AccessTarget;
 use crate::context::Api;
@@ -20,8 +20,7 @@ impl Api {
         parse::audience(&request.audience)?;
         let signatures = self.signer_count(request.signatures)?;
         let target = AccessTarget::Scope(&resume.scope);
-        self.require_format_here(rpcs::RESUME, target, Format::SIXTH, "step", "a resume")
-            .await?;
+        self.require_steps(target).await?;
         forward_unless_leader!(self, request);
         self.admit_in(&resume.session, rpcs::RESUME, target)?;
         self.node.check_signer_reachable()?;
@@ -40,6 +39,25 @@ impl Api {
             grant: Some(reply.await?),
             run_id: run.run_id(),
         })
+    }
+
+    /// Refuses a resume if the cluster's format has no steps. Call it before forwarding, because a
+    /// leader of 0.2.0 lacks the call.
+    async fn require_steps(&self, target: AccessTarget<'_>) -> Result<()> {
+        if !self.node.state.read().follows(Rule::STEPS) {
+            // This node may not have applied the format raise yet, so catch up before refusing.
+            Box::pin(self.admit_current(rpcs::RESUME, target, false)).await?;
+        }
+        let format = self.node.state.read().format();
+        if Rule::STEPS.holds_at(format) {
+            return Ok(());
+        }
+        let needed = Rule::STEPS.since;
+        let why = format!(
+            "a resume needs format {needed}, and this cluster is at format {format}: upgrade every \
+             node, and run `epochctl version raise --to {needed}`"
+        );
+        Err(ApiError::field("step", why))
     }
 }
 

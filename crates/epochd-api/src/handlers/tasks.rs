@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use epoch_core::{AttemptNumber, Holder, Principal, Reason, Task};
+use epoch_core::{AttemptNumber, Principal, Reason, Task};
 use epoch_proto::v1;
 use epochd_machine::commands::ClearTask;
-use epochd_machine::{AttemptTerms, CommandError, Format, State, TaskKey, Verb};
+use epochd_machine::{AttemptTerms, CommandError, State, TaskKey, Verb};
 use tokio::time::Instant;
 
 use crate::auth::access::AccessTarget;
-use crate::auth::needs::{Needs, Rpc};
+use crate::auth::needs::Needs;
 use crate::context::Api;
 use crate::error::{ApiError, Result};
 use crate::fields::parse::{self, InField as _};
@@ -43,13 +43,6 @@ impl Api {
         }
     }
 
-    /// Refuses a call that uses a task if the cluster's storage format is below 4.
-    pub(super) async fn require_tasks(&self, rpc: Rpc, holder: Option<&Holder>) -> Result<()> {
-        let target = holder.map_or(AccessTarget::Nothing, AccessTarget::Holder);
-        self.require_format_here(rpc, target, Format::FOURTH, "task", "a task")
-            .await
-    }
-
     /// Waits until the scopes of the task's lower attempts are free, so that the caller can acquire
     /// them. Freeing takes further log entries only if those attempts held many scopes. Fails if a
     /// higher attempt has replaced `own` meanwhile.
@@ -73,7 +66,6 @@ impl Api {
     pub(crate) async fn get_task(&self, request: v1::GetTaskRequest) -> Result<v1::TaskState> {
         let task = Task::parse(&request.task).in_field("task")?;
         let named = parse::optional("principal", request.principal.as_deref())?;
-        self.require_tasks(rpcs::GET_TASK, None).await?;
         forward_unless_leader!(self, request);
         let mut rpc = rpcs::GET_TASK;
         if named.is_some() && named != self.principal(&self.node.state.read()) {
@@ -99,7 +91,6 @@ impl Api {
     ) -> Result<v1::ClearTaskResponse> {
         let task = Task::parse(&request.task).in_field("task")?;
         let named = parse::optional("principal", request.principal.as_deref())?;
-        self.require_tasks(rpcs::CLEAR_TASK, None).await?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::CLEAR_TASK, AccessTarget::Nothing)?;
         let principal = named.or_else(|| self.callers_name_for(&self.node.state.read(), &task));

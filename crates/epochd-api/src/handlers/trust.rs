@@ -5,7 +5,7 @@ use std::sync::Arc;
 use epoch_core::{KeyId, KeySet, NodeId, Pin, Reason, SignedBundle, Statement, error_chain};
 use epoch_proto::{duration, v1};
 use epochd_machine::commands::{PutBundle, PutStatement, RetireKey, RotateKeys};
-use epochd_machine::{Format, KeyStatus, Outcome, State};
+use epochd_machine::{KeyStatus, Outcome, State};
 use tokio::sync::Semaphore;
 
 use crate::auth::access::AccessTarget;
@@ -149,10 +149,9 @@ impl Api {
             return Err(ApiError::field("bundle", why));
         }
         let sequence = bundle.bundle().terms().sequence;
-        if bundle.bundle().terms().pin() != self.pin()? {
-            self.require_format(Format::FIFTH, "bundle", "a new root key")?;
-            epochd_consensus::plant!(OldRootKept => return Ok(v1::PutBundleResponse { sequence }));
-        }
+        epochd_consensus::plant!(OldRootKept => if bundle.bundle().terms().pin() != self.pin()? {
+            return Ok(v1::PutBundleResponse { sequence });
+        });
         let now_s = self.node.now_ms() / 1_000;
         check_root_bundle(&self.node.state.read(), &bundle, now_s).in_field("bundle")?;
         let bundle = Arc::new(bundle);

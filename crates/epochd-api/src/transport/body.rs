@@ -1,11 +1,12 @@
 //! Reading a JSON request's body within limits of size and time, and parsing it.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::header;
-use epoch_core::{Reason, without_bom};
+use epoch_core::{Reason, decode_text, decode_text_lossy};
 use futures::StreamExt as _;
 use serde::de::DeserializeOwned;
 
@@ -33,28 +34,32 @@ impl JsonBody {
     /// Parses a body that the caller may leave out. `null` also means no body, because that is what
     /// Go and Java encode for a request without a value.
     pub(crate) fn parse_optional<T: DeserializeOwned + Default>(&self) -> Result<T> {
-        match without_bom(self.bytes()?).trim_ascii() {
-            b"" | b"null" => Ok(T::default()),
-            _ => self.parse(),
+        match self.text()?.trim_ascii() {
+            "" | "null" => Ok(T::default()),
+            text => parse_object(text),
         }
     }
 
     /// Parses the body as a JSON object. The error names the field at fault, or a wrong encoding.
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T> {
-        let body = without_bom(self.bytes()?);
-        match body.trim_ascii_start() {
-            [b'{', ..] => parse_object(body),
+        parse_object(&self.text()?)
+    }
+
+    fn text(&self) -> Result<Cow<'_, str>> {
+        match self.bytes()? {
             [0x1f, 0x8b, ..] => Err(invalid("it is compressed with gzip: send it uncompressed")),
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(invalid("it is UTF-16: send UTF-8")),
-            // Refuse an array too. serde would read its items as the fields in order, whatever the
-            // caller meant.
-            _ => Err(invalid("it is not a JSON object")),
+            bytes => decode_text(bytes).map_err(invalid),
         }
     }
 }
 
-fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
-    let mut json = serde_json::Deserializer::from_slice(body);
+fn parse_object<T: DeserializeOwned>(text: &str) -> Result<T> {
+    // Refuse an array too. serde would read its items as the fields in order, whatever the caller
+    // meant.
+    if !text.trim_ascii_start().starts_with('{') {
+        return Err(invalid("it is not a JSON object"));
+    }
+    let mut json = serde_json::Deserializer::from_str(text);
     let parsed = serde_path_to_error::deserialize(&mut json).map_err(field_error)?;
     json.end().map_err(invalid)?;
     Ok(parsed)
@@ -108,8 +113,9 @@ async fn read(request: Request) -> Result<Bytes> {
     }
     // Ignore `Content-Encoding` if the body is plain JSON: some clients put a character set into
     // that header.
-    let is_plain = body.is_empty() || without_bom(&body).trim_ascii_start().starts_with(b"{");
-    match encoding.filter(|_| !is_plain) {
+    let is_plain =
+        || body.is_empty() || decode_text_lossy(&body).trim_ascii_start().starts_with('{');
+    match encoding.filter(|_| !is_plain()) {
         Some(encoding) => Err(invalid(format_args!(
             "Content-Encoding {encoding:?} is not supported: send uncompressed JSON"
         ))),

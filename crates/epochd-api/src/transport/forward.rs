@@ -111,7 +111,7 @@ impl<'a> RemoteLeader<'a> {
     /// is unknown.
     pub(crate) async fn forward<R: Unary>(self, request: R) -> Result<R::Reply> {
         let reply = self.forward_encoded(R::PATH, request.encode_to_vec());
-        unary::decode(&reply.await?).map_err(leader_error)
+        unary::decode(&reply.await?).map_err(ApiError::from_leader)
     }
 
     /// Forwards an encoded request. The future is boxed, so that it is compiled only once and every
@@ -148,7 +148,7 @@ impl<'a> RemoteLeader<'a> {
         };
         tokio::select! {
             biased;
-            reply = call => reply.map_err(leader_error),
+            reply = call => reply.map_err(ApiError::from_leader),
             () = vanished, if self.wait.is_zero() => Err(ApiError::no_reply()),
         }
     }
@@ -187,14 +187,4 @@ impl<'a> RemoteLeader<'a> {
         replies.resize_with(count, || Err(error.clone()));
         replies
     }
-}
-
-/// Converts the status of a failed forwarded call. A plain `UNIMPLEMENTED` means that the leader's
-/// version lacks the call.
-fn leader_error(status: tonic::Status) -> ApiError {
-    if status.code() == tonic::Code::Unimplemented && !epoch_proto::is_refusal(&status) {
-        let why = "the leader runs an older version, which lacks this call; upgrade every node";
-        return ApiError::verbatim(Reason::Unimplemented, why.to_owned());
-    }
-    ApiError::from_leader(status)
 }

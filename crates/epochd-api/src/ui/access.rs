@@ -1,4 +1,4 @@
-//! The permission that a viewer needs for each page.
+//! The permission that a viewer needs for each page, and where a viewer signs in.
 
 use crate::{Needs, Rpc};
 use epochd_machine::Verb;
@@ -14,3 +14,5 @@ pub(crate) const SCOPE_PAGE: Rpc = Rpc {
     needs: Needs::Verb(Verb::Read),
     ..PAGE
 };
+
+pub(crate) const SIGN_IN_PATH: &str = "/ui/sign-in";

@@ -38,16 +38,16 @@ pub(crate) fn of(
     };
     let cause = |event: &WatchEvent| event.cause.map_or(event.kind.as_str(), Cause::as_str);
     let is_end = |event: &WatchEvent| matches!(event.kind, Released | Expired | Revoked);
-    let mut older: Vec<&WatchEvent> = events.iter().rev().collect();
+    let mut unpaired: Vec<&WatchEvent> = events.iter().rev().collect();
     let mut handovers: Vec<Handover> = Vec::new();
-    while let Some(event) = older.pop() {
-        let mut earlier = older.iter().copied().enumerate();
+    while let Some(event) = unpaired.pop() {
+        let mut earlier = unpaired.iter().copied().enumerate();
         let previous = earlier.rfind(|(_, other)| other.scope == event.scope);
         let mut replaced_by = event.replaced_by;
         let (cause, from, to) = match (event.kind, previous) {
             (Granted, _) if event.ended.is_some() => ("reissued", None, holder(event)),
             (Granted, Some((at, end))) if end.cursor.index == event.cursor.index && is_end(end) => {
-                older.remove(at);
+                unpaired.remove(at);
                 replaced_by = end.replaced_by;
                 (cause(end), holder(end), holder(event))
             }

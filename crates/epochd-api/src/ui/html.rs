@@ -7,9 +7,8 @@ use axum::response::{Html, IntoResponse as _, Response};
 use epoch_core::{NodeId, Reason};
 use epoch_proto::http_status;
 
-use crate::ui::access::PAGE;
+use crate::ui::access::{PAGE, SIGN_IN_PATH};
 use crate::ui::selection::Selection;
-use crate::ui::sign_in::SIGN_IN_PATH;
 
 /// The overview page's URL, relative to the request's URL.
 pub(crate) fn home(uri: &Uri) -> &'static str {

@@ -12,12 +12,12 @@ use epoch_core::{NodeId, Scope};
 use epochd_net::quotas::Quota;
 use tokio_util::sync::CancellationToken;
 
-use crate::ui::access::PAGE;
+use crate::ui::access::{PAGE, SIGN_IN_PATH};
 use crate::ui::content::Content;
 use crate::ui::html::{home, refusal, render};
 use crate::ui::reading::viewer_name;
 use crate::ui::selection::Selection;
-use crate::ui::sign_in::{self, SIGN_IN_PATH, SignInCookie, Viewer};
+use crate::ui::sign_in::{self, SignInCookie, Viewer};
 use crate::ui::stream::{self, PageStreams};
 use crate::ui::text;
 

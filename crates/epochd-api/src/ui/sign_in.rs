@@ -20,7 +20,6 @@ use crate::ui::html::refusal;
 use crate::ui::selection::Selection;
 use crate::ui::sign_ins::SignIns;
 
-pub(crate) const SIGN_IN_PATH: &str = "/ui/sign-in";
 /// A cookie's name is this and the node's id, because nodes on one host share the browser's cookies.
 const COOKIE_PREFIX: &str = "epochd-ui-";
 /// The most cookies of nodes that are read from one request. Each costs a search of the sign-ins.

@@ -8,7 +8,6 @@ use crate::{Api, Result};
 use epoch_core::Scope;
 use epoch_proto::raft::LostPeriod;
 use epoch_proto::v1;
-use epochd_machine::Format;
 use epochd_node::events::watch::{WatchFilter, WatchReader, Watches};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -22,8 +21,6 @@ const SEARCH_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) enum Found {
     Grants(v1::ListHistoryResponse),
-    /// The cluster's format has no history.
-    OldFormat(Format),
     Searching,
     Failed(String),
 }
@@ -68,12 +65,7 @@ impl Timeline {
     /// Returns the timeline, searching again if it may have changed. The caller has checked that
     /// the viewer may still read the scope.
     pub(crate) async fn read(&mut self, api: &Api) -> &Found {
-        let format = api.node.state.read().format();
-        // Report an old format only if the cluster has a leader. Without a leader, the format may
-        // have been raised by an entry that this node has not applied yet.
-        if format < Format::THIRD && api.node.consensus.view_now().leader.is_some() {
-            self.found = Found::OldFormat(format);
-        } else if self.search.is_none() {
+        if self.search.is_none() {
             self.search_if_due(api);
         }
         if let Some(search) = &mut self.search {

@@ -44,8 +44,8 @@ pub(crate) struct Directory {
     given: Option<Addresses>,
     /// The addresses of this process, once it has chosen them.
     own: Option<Addresses>,
-    /// The last address news that each peer sent. It is `None` for a node of an older release.
-    news: BTreeMap<NodeId, Option<News>>,
+    /// The last address news that each peer sent.
+    news: BTreeMap<NodeId, News>,
     /// The peer address at which each peer has answered.
     reached: BTreeMap<NodeId, String>,
 }
@@ -62,15 +62,8 @@ impl Directory {
         self.applied = roster;
     }
 
-    pub(super) fn on_news(&mut self, peer: NodeId, news: Option<News>) {
-        if news.is_none() && !self.is_older(peer) && self.book.moved(self.me).is_some() {
-            tracing::warn!(
-                node = self.me,
-                peer,
-                "a peer runs an older version, which cannot follow `epochd move`: upgrade it"
-            );
-        }
-        for (node, record) in news.iter().flat_map(|news| &news.records) {
+    pub(super) fn on_news(&mut self, peer: NodeId, news: News) {
+        for (node, record) in &news.records {
             if self.book.records.get(node) != Some(record) {
                 self.book.on_record(*node, record.clone());
                 // Apply this node's last membership again, in case the peer's record is outdated. The
@@ -107,10 +100,6 @@ impl Directory {
         self.reached.insert(peer, address.to_owned());
     }
 
-    pub(super) fn is_older(&self, peer: NodeId) -> bool {
-        self.news.get(&peer).is_some_and(Option::is_none)
-    }
-
     pub(super) fn take_own(&mut self) -> Addresses {
         let expected = self.book.expected(self.me).cloned().unwrap_or_default();
         if let Some(given) = self.given.take().filter(|given| *given != expected) {
@@ -130,7 +119,7 @@ impl Directory {
         if node == self.me {
             return self.own.as_ref();
         }
-        self.news.get(&node)?.as_ref()?.in_use.as_ref()
+        self.news.get(&node)?.in_use.as_ref()
     }
 
     /// Returns the peer addresses at which `peer` may be listening.
@@ -188,11 +177,11 @@ impl Directory {
             let in_use = self.in_use(*node)?;
             let address = Some(&in_use.peer);
             let is_proven = if *node == self.me {
-                let mut news = self.news.values().flatten();
+                let mut news = self.news.values();
                 self.book.moved(self.me) == Some(in_use)
                     && (is_alone || news.any(|news| news.reached_you_at.as_ref() == address))
             } else {
-                self.news.get(node)?.as_ref()?.moved_after? >= record.since
+                self.news.get(node)?.moved_after? >= record.since
                     && self.reached.get(node) == address
             };
             (is_proven && *in_use != record.addresses).then(|| (*node, in_use.clone()))

@@ -68,9 +68,8 @@ impl Consensus {
     /// Records the address news in a peer's ping. A lost peer is ignored, because its records may
     /// come from a log that the cluster does not have.
     pub(crate) fn record_address_news(&self, peer: NodeId, message: Option<&AddressNews>) {
-        if !self.is_lost(peer) {
-            let news = message.map(News::of);
-            self.peers.directory.lock().on_news(peer, news);
+        if let Some(message) = message.filter(|_| !self.is_lost(peer)) {
+            self.peers.directory.lock().on_news(peer, News::of(message));
         }
     }
 }

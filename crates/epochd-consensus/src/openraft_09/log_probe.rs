@@ -112,6 +112,6 @@ mod tests {
         assert!(is_sent(990, Some(1_000)), "the next step");
         assert!(is_sent(991, Some(1_000)), "near the end");
         assert!(is_sent(992, Some(900)), "the follower catches up");
-        assert!(is_sent(993, None), "an older node reports nothing");
+        assert!(is_sent(993, None), "the follower has reported nothing");
     }
 }

@@ -101,8 +101,8 @@ impl ConnectTries {
         }
         let other = *other.outcomes();
         let now = clock::boot();
-        let is_older = other.opened.is_some() && other.opened < own.begun;
-        own.is_failing(now) && is_older && !other.has_failed && !other.is_running
+        let was_open = other.opened.is_some() && other.opened < own.begun;
+        own.is_failing(now) && was_open && !other.has_failed && !other.is_running
     }
 }
 

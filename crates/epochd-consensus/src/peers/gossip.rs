@@ -58,8 +58,7 @@ impl Gossip {
         let hashes = self.hashes.latest().into_iter();
         let readable = epochd_store::readable();
         let saving = self.reports.lock().saving;
-        let me = self.protocol.now().rollback.me();
-        let is_caught_up = self.protocol.now().is_caught_up(me);
+        let is_caught_up = self.protocol.now().is_caught_up();
         Ok(Introduction {
             start: encode(&message.start)?,
             mark: message.mark,

@@ -15,6 +15,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::peers::network::{PEER_MESSAGE_BYTES_MAX, Peers, Route, Traffic};
+use crate::peers::outdated::OutdatedPeer;
 use crate::protocol::Forbidden;
 use crate::protocol::rollback::UntrustedPeer;
 use crate::shared_protocol::ProtocolNow;
@@ -31,6 +32,8 @@ const SMALL_MESSAGE_BYTES_MAX: usize = 64 << 10;
 pub(crate) enum PeerCallError {
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
+    #[error(transparent)]
+    Outdated(#[from] OutdatedPeer),
     #[error("the peer's address does not parse")]
     Address(#[source] tonic::transport::Error),
     #[error("the peer cannot be reached")]
@@ -117,7 +120,7 @@ impl PeerLink {
         request: &impl Wire,
         call: impl FnOnce(Route, Envelope) -> F,
     ) -> Result<(A, ProcessId), PeerCallError> {
-        self.protocol().check_may_send(self.target)?;
+        self.check_may_send()?;
         let body = wire::encode(request)?;
         let traffic = if body.len() > SMALL_MESSAGE_BYTES_MAX {
             Traffic::Bulk
@@ -127,6 +130,12 @@ impl PeerLink {
         let reply = call(self.route(traffic)?, self.envelope(body)).await;
         let reply = reply.map_err(Box::new)?;
         Ok((wire::decode(&reply.body)?, ProcessId(reply.process)))
+    }
+
+    /// Checks that Raft messages may be sent to the peer now.
+    pub(crate) fn check_may_send(&self) -> Result<(), PeerCallError> {
+        self.protocol().check_may_send(self.target)?;
+        Ok(self.peers.outdated.check_receiver(self.target)?)
     }
 
     /// Returns the leadership that `vote` names. Fails if this node may no longer send under that
@@ -149,12 +158,6 @@ impl PeerLink {
         &self,
         mut request: AppendRequest,
     ) -> Result<AppendResponse, PeerCallError> {
-        if !self.protocol().accepts_unflushed(self.target) {
-            self.peers
-                .log
-                .wait_until_flushed(last_log_id(&request))
-                .await;
-        }
         request.leader_commit = self.peers.log.committed();
         let sent = clock::boot();
         let leadership = self.check_may_lead(&request.vote)?;
@@ -170,14 +173,9 @@ impl PeerLink {
             if envelope.body.len() > SMALL_MESSAGE_BYTES_MAX || route.is_detour {
                 return Ok(Box::pin(client.append(envelope)).await?.into_inner());
             }
-            let sending = self.peers.appends.send(
-                (self.target, &route.address),
-                client,
-                envelope,
-                async |mut client, all| client.append_stream(all).await,
-                async |mut client, one| client.append(one).await,
-            );
-            sending.await
+            let peer = (self.target, route.address.as_str());
+            let open = |all| async move { client.append_stream(all).await };
+            self.peers.appends.send(peer, envelope, open).await
         };
         let (response, process) = self.call(&request, append).await?;
         self.record_answer(&request, acknowledged, &response, process)?;

@@ -17,6 +17,7 @@ use crate::addresses::directory::SharedDirectory;
 use crate::peers::gossip::Gossip;
 use crate::peers::identity::NodeIdentity;
 use crate::peers::outages::Outages;
+use crate::peers::outdated::OutdatedPeers;
 use crate::peers::progress::Progress;
 use crate::peers::reports::Reports;
 use crate::peers::streams::PeerStreams;
@@ -127,6 +128,7 @@ pub(crate) struct Peers {
     pub(crate) pings: Arc<PeerStreams<PingRequest, PingResponse>>,
     pub(crate) directory: SharedDirectory,
     pub(crate) outages: Outages,
+    pub(crate) outdated: OutdatedPeers,
 }
 
 impl Peers {

@@ -13,12 +13,14 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::clock;
+use crate::peers::outdated::OutdatedPeer;
 use crate::timing::{OUTAGE_LOGGED_AFTER, OUTAGE_LOGGED_EVERY, PING_WITHIN};
 
 const UNREACHABLE: &str =
     "a peer does not answer: check that it runs, and that this node can reach its address";
 const REFUSED: &str =
     "this node and a peer do not accept each other: check the seeds and certificates of both";
+const OUTDATED: &str = "a peer's version is refused: upgrade that node";
 
 /// The text in a peer's refusal that tells this node that it was removed from the cluster.
 pub(crate) const WAS_REMOVED: &str = "was removed from the cluster";
@@ -39,6 +41,8 @@ pub(crate) enum PingFailure {
     /// dialer's.
     #[error("{0}")]
     Refused(String),
+    #[error(transparent)]
+    Outdated(#[from] OutdatedPeer),
 }
 
 pub(crate) fn sources(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
@@ -105,7 +109,10 @@ impl Outages {
         });
         outage.is_removal |=
             matches!(&failure, PingFailure::Refused(why) if why.contains(WAS_REMOVED));
-        let is_refusal = matches!(failure, PingFailure::Refused(_) | PingFailure::WrongNode(_));
+        let is_refusal = matches!(
+            failure,
+            PingFailure::Refused(_) | PingFailure::WrongNode(_) | PingFailure::Outdated(_)
+        );
         let is_due = match outage.last_logged {
             None => is_refusal || now >= outage.since + OUTAGE_LOGGED_AFTER,
             Some(last) => is_refusal && !last.is_refusal || now >= last.at + OUTAGE_LOGGED_EVERY,
@@ -122,6 +129,8 @@ impl Outages {
             UNREACHABLE
         } else if outage.is_removal {
             REMOVED
+        } else if matches!(failure, PingFailure::Outdated(_)) {
+            OUTDATED
         } else {
             REFUSED
         };

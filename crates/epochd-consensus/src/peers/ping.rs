@@ -17,7 +17,7 @@ use crate::peers::grpc_status::internal;
 use crate::peers::network::Traffic;
 use crate::peers::outages::{PingFailure, sources};
 use crate::timing::{PING_INTERVAL, PING_WITHIN};
-use crate::types::{DiskPosition, ProcessId};
+use crate::types::ProcessId;
 use crate::wire::{decode, encode};
 use crate::{Consensus, Dialer, clock};
 
@@ -41,17 +41,17 @@ impl Consensus {
         }
     }
 
-    /// Updates which nodes are caught up. Returns whether that has changed for this node.
+    /// Updates whether this node is caught up. Returns whether that has changed.
     fn check_catch_up(&self) -> bool {
         // Read the applied index from the metrics, because a long apply holds the state's lock.
         let applied = self.raft.metrics().borrow().last_applied;
         let mut protocol = self.protocol();
-        let before = protocol.is_caught_up(self.identity.me);
+        let before = protocol.is_caught_up();
         protocol.check_catch_up(applied);
         // Call this for its side effect: it records when this node has had contact with all other
         // voters. That must be recorded even if nobody asks for this node's readiness.
         protocol.awaited_link();
-        protocol.is_caught_up(self.identity.me) != before
+        protocol.is_caught_up() != before
     }
 
     /// Copies the current voters and the state of the disk into the protocol.
@@ -114,14 +114,8 @@ impl Consensus {
             if route.is_detour {
                 return Ok(Box::pin(client.ping(request)).await?.into_inner());
             }
-            let sending = self.peers.pings.send(
-                (node, address),
-                client,
-                request,
-                async |mut client, all| client.ping_stream(all).await,
-                async |mut client, one| client.ping(one).await,
-            );
-            sending.await
+            let open = |all| async move { client.ping_stream(all).await };
+            self.peers.pings.send((node, address), request, open).await
         };
         let answer = tokio::time::timeout(PING_WITHIN, pinging).await;
         let answer = answer.map_err(|_elapsed| PingFailure::TimedOut)?;
@@ -132,6 +126,9 @@ impl Consensus {
         if answer.node != node {
             return Err(PingFailure::WrongNode(answer.node));
         }
+        let process = ProcessId(answer.process);
+        let outdated = &self.peers.outdated;
+        outdated.check_sender(node, process, answer.introduction.as_ref())?;
         self.record_address_news(node, answer.addresses.as_ref());
         self.peers.directory.lock().on_answer(node, address);
         self.record_ping_answer(answer, sent);
@@ -184,7 +181,6 @@ impl Consensus {
         protocol.disk.flushes = flushes;
         Ok(PingResponse {
             node: self.identity.me,
-            initialized: position != DiskPosition::default(),
             has_leader: protocol.has_leader(),
             process: self.identity.process.0,
             introduction: introduction.map_err(internal)?,

@@ -62,7 +62,7 @@ struct Introduced {
     at: Duration,
     process: ProcessId,
     mark: u64,
-    caught_up: Option<bool>,
+    caught_up: bool,
     saving: bool,
     readable: Readable,
 }
@@ -85,7 +85,7 @@ impl KnownReports {
         message: &Introduction,
         readable: Readable,
     ) {
-        // Ignore an older introduction: a peer's pings and its answers use different connections,
+        // Ignore an earlier introduction: a peer's pings and its answers use different connections,
         // and can overtake each other.
         let known = self.recent(peer);
         if known.is_some_and(|known| known.process == process && known.mark > message.mark) {
@@ -96,7 +96,7 @@ impl KnownReports {
             at,
             process,
             mark: message.mark,
-            caught_up: message.caught_up,
+            caught_up: message.caught_up(),
             saving: message.tending,
             readable,
         };
@@ -129,14 +129,13 @@ impl KnownReports {
             .is_some_and(|introduced| introduced.saving)
     }
 
-    /// Whether a peer has last reported itself as caught up. An older node reports nothing.
-    pub(crate) fn caught_up(&self, peer: NodeId) -> Option<bool> {
-        let introduced = self.introductions.get(&peer)?;
+    /// Whether a peer has last reported itself as caught up.
+    pub(crate) fn is_caught_up(&self, peer: NodeId) -> bool {
         // Count the report only if it is from the peer's current process. A restarted peer answers
         // pings before it is verified.
-        let answer = self.last_answer(peer);
-        let is_current = answer.is_some_and(|answer| answer.process == introduced.process.0);
-        Some(introduced.caught_up? && is_current)
+        let current = self.last_answer(peer).map(|answer| answer.process);
+        let introduced = self.introductions.get(&peer);
+        introduced.is_some_and(|last| last.caught_up && current == Some(last.process.0))
     }
 
     /// Returns the formats that a peer can read, if it has reported them recently.

@@ -17,7 +17,7 @@ use epoch_core::NodeId;
 use epoch_proto::raft::peer_service_server::{PeerService, PeerServiceServer};
 use epoch_proto::raft::{
     Envelope, HandOverRequest, HandOverResponse, PingRequest, PingResponse, Reply, SnapshotChunk,
-    SnapshotPart, SnapshotProgress, snapshot_part,
+    SnapshotProgress,
 };
 use epochd_machine::Leadership;
 use epochd_store::HOW_TO_REPLACE;
@@ -28,7 +28,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::peers::grpc_status::{decode, encode, internal, raft_status};
 use crate::peers::outages::WAS_REMOVED;
-use crate::peers::snapshot_receive::receive;
 use crate::peers::snapshot_send::{self, SnapshotParts};
 use crate::protocol::rollback::UntrustedPeer;
 use crate::type_config::{AppendRequest, AppendResponse, last_log_id};
@@ -93,6 +92,8 @@ impl PeerServer {
         envelope: impl Into<Option<&'a Envelope>>,
     ) -> Result<&'a Envelope, Status> {
         let envelope = self.0.identity.check_from(request, envelope)?;
+        let outdated = &self.0.peers.outdated;
+        outdated.check_sender(envelope.from, ProcessId(envelope.process), None)?;
         self.check_not_lost()?;
         match self.0.is_quiet() {
             false => Ok(envelope),
@@ -192,9 +193,15 @@ impl PeerServer {
 
     fn handle_ping(&self, call: &Request<()>, ping: &PingRequest) -> Result<PingResponse, Status> {
         let envelope = self.0.identity.check_from(call, &ping.envelope)?;
+        let introduction = ping.introduction.as_ref();
+        let process = ProcessId(envelope.process);
+        self.0
+            .peers
+            .outdated
+            .check_sender(envelope.from, process, introduction)?;
         self.0
             .record_address_news(envelope.from, ping.addresses.as_ref());
-        self.0.answer_ping(envelope, ping.introduction.as_ref())
+        self.0.answer_ping(envelope, introduction)
     }
 
     fn reply(&self, value: &impl Wire) -> RpcResponse<Reply> {
@@ -258,28 +265,6 @@ impl PeerService for PeerServer {
         let this = self.0.clone();
         let storing = async move { this.handle_chunk(from, head, request.into_inner()).await };
         run_to_completion(storing).await.map(Response::new)
-    }
-
-    async fn install_snapshot(
-        &self,
-        mut request: Request<Streaming<SnapshotPart>>,
-    ) -> RpcResponse<Reply> {
-        let first = request
-            .get_mut()
-            .message()
-            .await?
-            .and_then(|message| message.part);
-        let Some(snapshot_part::Part::Envelope(envelope)) = first else {
-            return Err(Status::invalid_argument("the envelope must come first"));
-        };
-        let envelope = self.check_may_receive(&request, &envelope)?;
-        let (vote, meta) = self.admit_snapshot(envelope)?;
-        let this = self.0.clone();
-        let installing = run_to_completion(async move {
-            let received = receive(&this.snapshots, meta, request.into_inner()).await;
-            this.install(vote, this.stored_or_stop(received)?).await
-        });
-        self.reply(&installing.await?)
     }
 
     type FetchSnapshotStream = SnapshotParts;

@@ -1,4 +1,4 @@
-//! Receives a snapshot, in chunks or as a stream.
+//! Receives a snapshot: in chunks from the leader, or as a stream that this node has fetched.
 //!
 //! Invariant: a snapshot is verified and on disk before openraft learns of it. openraft then purges
 //! the log and acknowledges the snapshot, so a damaged or unflushed file would lose committed
@@ -75,23 +75,14 @@ impl Consensus {
         tracing::info!(node = self.identity.me, from, "snapshot received");
         let finished = finish(&self.snapshots, partial.incoming, partial.meta).await;
         let stored = self.stored_or_stop(finished)?;
-        let response = self.install(vote, stored).await?;
-        self.chunk_answer(partial.file_bytes, Some(&response))
-    }
-
-    /// Hands a received snapshot to openraft.
-    pub(crate) async fn install(
-        &self,
-        vote: Vote,
-        stored: StoredSnapshot,
-    ) -> Result<SnapshotResponse<NodeId>, Status> {
         let installed = self.raft.install_full_snapshot(vote, stored.into()).await;
-        installed.map_err(raft_status)
+        let response = installed.map_err(raft_status)?;
+        self.chunk_answer(partial.file_bytes, Some(&response))
     }
 
     /// Stops the process if this node cannot store or read a leader's snapshot: the leader would
     /// resend it forever.
-    pub(crate) fn stored_or_stop<T>(&self, received: Result<T, ReceiveError>) -> Result<T, Status> {
+    fn stored_or_stop<T>(&self, received: Result<T, ReceiveError>) -> Result<T, Status> {
         match received {
             Err(why @ ReceiveError::Disk(_)) => self
                 .host
@@ -128,7 +119,7 @@ impl Consensus {
     }
 }
 
-/// Receives a snapshot whose file arrives as one stream.
+/// Receives a fetched snapshot, whose file arrives as one stream.
 pub(crate) async fn receive(
     snapshots: &SnapshotStore,
     meta: RaftSnapshotMeta,

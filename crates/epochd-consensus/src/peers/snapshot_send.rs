@@ -38,7 +38,7 @@ impl PeerLink {
         let mut received = 0;
         let mut last_answered = clock::boot();
         loop {
-            self.protocol().check_may_send(self.target)?;
+            self.check_may_send()?;
             self.check_may_lead(&vote)?;
             let (read, data) = blocking(move || {
                 chunks.seek(received);
@@ -65,9 +65,6 @@ impl PeerLink {
                         self.peers.progress.record(self.target);
                     }
                     received = progress.received;
-                }
-                Err(PeerCallError::Status(status)) if status.code() == Code::Unimplemented => {
-                    return self.stream_snapshot(vote, snapshot).await;
                 }
                 Err(PeerCallError::Status(status))
                     if may_resume(&status) && clock::boot() < last_answered + RESUME_WITHIN =>
@@ -118,42 +115,6 @@ impl PeerLink {
         Ok(SnapshotResponse {
             vote: self.sanitize_vote(response.vote),
         })
-    }
-
-    /// Sends the snapshot in one streaming call, for a peer whose version does not accept chunks.
-    async fn stream_snapshot(
-        &self,
-        vote: Vote,
-        snapshot: Snapshot<TypeConfig>,
-    ) -> Result<SnapshotResponse<NodeId>, PeerCallError> {
-        let body = wire::encode(&(vote, snapshot.meta.clone()))?;
-        let first = snapshot_part::Part::Envelope(self.envelope(body));
-        let (parts, receiver) = tokio::sync::mpsc::channel(4);
-        let link = self.clone();
-        let reading = tokio::task::spawn_blocking(move || -> Result<(), PeerCallError> {
-            let send = |part| {
-                let part = SnapshotPart { part: Some(part) };
-                let gone = |_| PeerCallError::Cancelled;
-                parts.blocking_send(part).map_err(gone)
-            };
-            send(first)?;
-            for data in snapshot.snapshot.chunks()? {
-                link.check_may_lead(&vote)?;
-                send(snapshot_part::Part::Data(data?))?;
-                link.peers.progress.record(link.target);
-            }
-            Ok(())
-        });
-        let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
-        let answer = self.client(Traffic::Bulk)?.install_snapshot(stream).await;
-        // Prefer the read error, which explains more than the broken stream that it causes.
-        if let Ok(Err(error @ (PeerCallError::Snapshot(_) | PeerCallError::Forbidden(_)))) =
-            reading.await
-        {
-            return Err(error);
-        }
-        let reply = answer.map_err(Box::new)?.into_inner();
-        self.record_install(vote, &snapshot.meta, &reply.body, ProcessId(reply.process))
     }
 }
 

@@ -1,18 +1,14 @@
-//! Decides whether a node is *caught up*, which means that a quorum could rely on it without waiting.
-//! Readiness, the status, promotion and leader transfer all use this.
+//! Decides whether this node is *caught up*, which means that a quorum could rely on it without
+//! waiting. Pings report the result. Readiness, the status, promotion and leader transfer all use it.
 //!
 //! Lag is measured in time, by rounds as in section 4.2.1 of Ongaro's thesis. A round's target is
 //! the leader's commit index at its start, and a node that gets there quickly is caught up. Counting
 //! entries would not do: twenty of them can be 20 MB, and a snapshot can take minutes.
 //!
 //! Invariant: after a start, and after each period without a leader, a node counts as behind until it
-//! is shown to be caught up. The check needs only the commit index in heartbeats, which leaders of
-//! earlier releases send too.
+//! is shown to be caught up. The check needs only the commit index in heartbeats.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
-
-use epoch_core::NodeId;
 
 use super::Protocol;
 use crate::timing::{
@@ -27,7 +23,7 @@ pub(super) struct CatchUp {
     /// The leader's announcements of its commit index count only from this time on. Earlier
     /// announcements may have waited in a socket's buffer.
     counts_from: Duration,
-    rounds: BTreeMap<NodeId, CatchUpRound>,
+    round: Option<CatchUpRound>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +48,7 @@ impl Protocol {
         let announced = self.now.boot;
         let earlier = self.catch_up.latest;
         if earlier.is_some() && self.current_commit().is_none() {
-            self.catch_up.rounds.clear();
+            self.catch_up.round = None;
             self.catch_up.counts_from = announced + OLD_COMMITS_ARRIVE_WITHIN;
         }
         // Keep the highest commit index, because a heartbeat can overtake an earlier, large append.
@@ -60,8 +56,7 @@ impl Protocol {
         self.catch_up.latest = Some(Commit { id, announced });
     }
 
-    /// Updates who is caught up. This node is judged by what it has `applied`, and its peers by
-    /// what they have stored.
+    /// Updates whether this node is caught up, from what it has `applied`.
     pub(crate) fn check_catch_up(&mut self, applied: Option<LogId>) {
         let latest = self.current_commit();
         let Some(latest) = latest.filter(|commit| commit.announced >= self.catch_up.counts_from)
@@ -70,38 +65,24 @@ impl Protocol {
         };
         let caught_up_within = CAUGHT_UP_WITHIN + self.commit_time() * CAUGHT_UP_COMMITS;
         let behind_after = self.stretch(BEHIND_AFTER);
-        let peers = self
-            .peers
-            .iter()
-            .map(|(peer, status)| (*peer, status.last_log_id));
-        for (node, position) in peers.chain([(self.me, applied)]) {
-            let round = self.catch_up.rounds.entry(node).or_insert(CatchUpRound {
-                target: latest,
-                is_caught_up: false,
-            });
-            let taken = self.now.boot.saturating_sub(round.target.announced);
-            if position >= Some(round.target.id) {
-                round.is_caught_up |= taken <= caught_up_within || position >= Some(latest.id);
-                round.target = latest;
-            } else if taken > behind_after {
-                round.is_caught_up = false;
-            }
+        let round = self.catch_up.round.get_or_insert(CatchUpRound {
+            target: latest,
+            is_caught_up: false,
+        });
+        let taken = self.now.boot.saturating_sub(round.target.announced);
+        if applied >= Some(round.target.id) {
+            round.is_caught_up |= taken <= caught_up_within || applied >= Some(latest.id);
+            round.target = latest;
+        } else if taken > behind_after {
+            round.is_caught_up = false;
         }
     }
 
-    /// Whether `node` was caught up at the last check. False once no leader is announcing a commit
+    /// Whether this node was caught up at the last check. False once no leader is announcing a commit
     /// index.
-    pub(crate) fn is_caught_up(&self, node: NodeId) -> bool {
-        match self.peers.get(&node) {
-            Some(status) if status.quiet => false,
-            // A peer whose version reports neither flush times nor its log cannot be judged, so it
-            // counts as caught up.
-            Some(status) if status.flush.is_none() => true,
-            _ => {
-                let round = self.catch_up.rounds.get(&node);
-                self.current_commit().is_some() && round.is_some_and(|round| round.is_caught_up)
-            }
-        }
+    pub(crate) fn is_caught_up(&self) -> bool {
+        let round = self.catch_up.round.as_ref();
+        self.current_commit().is_some() && round.is_some_and(|round| round.is_caught_up)
     }
 
     fn current_commit(&self) -> Option<Commit> {

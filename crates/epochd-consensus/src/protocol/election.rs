@@ -14,12 +14,13 @@ use std::time::Duration;
 use epoch_core::NodeId;
 use epochd_machine::Leadership;
 
-use super::Protocol;
 use super::clocks::ClockAgreement;
+use super::{PeerStatus, Protocol};
 use crate::timing::{
     DEFER_FOR, DOUBLINGS_MAX, FLUSH_HANGS_AFTER, LEASES_APART, PAUSE_MIN, PING_INTERVAL,
     STATUS_POLL_INTERVAL, TURN,
 };
+use crate::types::LogId;
 
 /// How many of its own turns to campaign a node skips, so that the voters whose turns come earlier can
 /// write the log's first entry.
@@ -164,7 +165,7 @@ impl Protocol {
             return false;
         };
         let is_free = !status.has_leader && !status.quiet;
-        let can_store_a_vote = status.flush < Some(FLUSH_HANGS_AFTER);
+        let can_store_a_vote = status.flush < FLUSH_HANGS_AFTER;
         is_free && can_store_a_vote && status.last_log_id <= self.disk.last_log_id
     }
 
@@ -177,8 +178,9 @@ impl Protocol {
         let mut voters = self.reachable_voters();
         let is_first =
             !voters.any(|(voter, status)| status.last_log_id.is_some() || voter < self.me);
+        let has_later_entries = |status: &PeerStatus| status.last_log_id > Some(LogId::default());
         self.disk.last_log_id.is_none()
-            && !self.peers.values().any(|status| status.has_later_entries)
+            && !self.peers.values().any(has_later_entries)
             && (is_first || self.campaigns > FIRST_ENTRY_DEFERRED_TURNS)
     }
 

@@ -18,8 +18,8 @@ use crate::timing::LINK_DOWN_AFTER;
 
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    /// The voters that each peer does not reach, from its last answer; `None` for an older node.
-    reported: BTreeMap<NodeId, Option<Unreached>>,
+    /// The voters that each peer does not reach, from its last answer.
+    reported: BTreeMap<NodeId, Unreached>,
     /// Whether this process has at some time been a caught-up voter with links to all other running
     /// voters.
     were_complete: bool,
@@ -27,7 +27,8 @@ pub(super) struct Links {
 
 impl Links {
     pub(super) fn record(&mut self, answer: &PingResponse) {
-        self.reported.insert(answer.node, answer.unreached.clone());
+        let unreached = answer.unreached.clone().unwrap_or_default();
+        self.reported.insert(answer.node, unreached);
     }
 }
 
@@ -40,10 +41,9 @@ impl Protocol {
         }
     }
 
-    /// The voters that `peer` does not reach. `None` if the peer does not answer, or is an older
-    /// node.
+    /// The voters that `peer` does not reach. `None` if the peer does not answer.
     pub(crate) fn unreached_by(&self, peer: NodeId) -> Option<&[NodeId]> {
-        let reported = self.links.reported.get(&peer)?.as_ref()?;
+        let reported = self.links.reported.get(&peer)?;
         self.reaches(peer).then_some(&reported.voters)
     }
 
@@ -64,7 +64,7 @@ impl Protocol {
             }
         });
         self.links.were_complete =
-            awaited.is_none() && self.voters.contains(self.me) && self.is_caught_up(self.me);
+            awaited.is_none() && self.voters.contains(self.me) && self.is_caught_up();
         awaited
     }
 

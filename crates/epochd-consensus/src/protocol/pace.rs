@@ -14,8 +14,7 @@ use epoch_core::NodeId;
 use super::samples::median;
 use super::{PeerStatus, Protocol};
 use crate::timing::{
-    COMMIT_TIME_MAX, COMMITS_ALLOWED, FLUSH_ASSUMED, FLUSH_HANGS_AFTER, SLOW_DISK_FACTOR,
-    SLOW_DISK_MARGIN,
+    COMMIT_TIME_MAX, COMMITS_ALLOWED, FLUSH_HANGS_AFTER, SLOW_DISK_FACTOR, SLOW_DISK_MARGIN,
 };
 
 impl Protocol {
@@ -50,13 +49,9 @@ impl Protocol {
     /// Returns how long a commit may take: a round trip, and a flush here and on a majority.
     pub(super) fn commit_time(&self) -> Duration {
         let own = self.own_flush();
-        let others = self
-            .reachable_voters()
-            .filter_map(|(_, status)| status.flush);
+        let others = self.reachable_voters().map(|(_, status)| status.flush);
         // While some voters are unreachable, a majority may need slower disks than the median.
-        let needed = self
-            .flush_of_majority(|_, status| status.flush)
-            .unwrap_or(own);
+        let needed = self.flush_of_majority(|_, _| true).unwrap_or(own);
         let flush = needed.max(median(others.chain([own])));
         self.round_trip().saturating_add(flush).min(COMMIT_TIME_MAX)
     }
@@ -69,20 +64,16 @@ impl Protocol {
     /// Returns the flush time of the fastest majority that this node can form without the voter
     /// `absent`.
     pub(crate) fn flush_without(&self, absent: NodeId) -> Option<Duration> {
-        self.flush_of_majority(|voter, status| {
-            (voter != absent && !status.quiet).then(|| status.flush.unwrap_or(FLUSH_ASSUMED))
-        })
+        self.flush_of_majority(|voter, status| voter != absent && !status.quiet)
     }
 
     /// Returns the flush time of the fastest majority, among this node and the reachable voters for
-    /// which `flush_of` gives a time.
-    fn flush_of_majority(
-        &self,
-        flush_of: impl Fn(NodeId, &PeerStatus) -> Option<Duration>,
-    ) -> Option<Duration> {
+    /// which `counts` is true.
+    fn flush_of_majority(&self, counts: impl Fn(NodeId, &PeerStatus) -> bool) -> Option<Duration> {
         let flushes = || {
             self.reachable_voters()
-                .filter_map(|(voter, status)| Some((voter, flush_of(voter, status)?)))
+                .filter(|(voter, status)| counts(*voter, status))
+                .map(|(voter, status)| (voter, status.flush))
         };
         let own = self.own_flush();
         let limits = flushes().map(|(_, flush)| own.max(flush));
@@ -95,7 +86,7 @@ impl Protocol {
     /// Whether a peer answers pings, and its disk does not hang.
     pub(crate) fn is_working(&self, peer: NodeId) -> bool {
         let answer = self.answer_since(peer, self.valid_since());
-        answer.is_some_and(|status| status.flush < Some(FLUSH_HANGS_AFTER))
+        answer.is_some_and(|status| status.flush < FLUSH_HANGS_AFTER)
     }
 
     /// Whether this node's disk is so slow that another voter should lead. That is the case if the

@@ -158,8 +158,7 @@ impl Protocol {
         let has_slow_disk = |voter| {
             self.peers
                 .get(&voter)
-                .and_then(|status| status.flush)
-                .is_some_and(is_slow)
+                .is_some_and(|status| is_slow(status.flush))
         };
         if is_slow(self.own_flush())
             || !self.is_quorum(|voter| self.is_reachable(voter) && !has_slow_disk(voter))

@@ -1,7 +1,7 @@
 //! Decides when to write the state cache or a snapshot, and when to purge the log.
 //!
-//! Invariant: the log is purged only below the older of two complete snapshots. If the newest
-//! snapshot is damaged, the node can then still start from the older one and the log. The state
+//! Invariant: the log is purged only below the earlier of two complete snapshots. If the newest
+//! snapshot is damaged, the node can then still start from the earlier one and the log. The state
 //! cache never justifies a purge: it only makes a start faster.
 
 use epoch_core::error_chain;

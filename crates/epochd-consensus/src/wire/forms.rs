@@ -1,7 +1,7 @@
 //! The structs that are encoded in place of openraft's.
 //!
 //! Invariant: no field or variant is added, removed or moved. postcard writes them by position, so
-//! stored logs and older peers' messages would be misread. `peers.json` also has the field names of
+//! stored logs and the messages of 0.2.0 would be misread. `peers.json` also has the field names of
 //! [`DiskPositionForm`].
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -95,12 +95,12 @@ impl Denials {
     /// Returns a page of denials numbered below `before`, newest first, and whether there are more.
     pub fn latest(&self, before: Option<u64>, limit: usize) -> (Vec<Denial>, bool) {
         let kept = self.kept.lock();
-        let mut older = kept
+        let mut earlier = kept
             .iter()
             .rev()
             .filter(|denial| before.is_none_or(|before| denial.number < before));
-        let page: Vec<_> = older.by_ref().take(limit).cloned().collect();
-        (page, older.next().is_some())
+        let page: Vec<_> = earlier.by_ref().take(limit).cloned().collect();
+        (page, earlier.next().is_some())
     }
 }
 

@@ -1,8 +1,8 @@
 //! The join token, from which a new member's bootstrap file is made.
 //!
-//! The token is JSON in base64url. Released versions of `epochd join` refuse every unknown field,
-//! but if two entries in `nodes` have the same id, they keep the last. So the peer CAs are sent in
-//! an extra entry under the new node's id, and that node's real entry follows and overrides it.
+//! The token is JSON in base64url. The peer CAs are an extra entry of `nodes`, under the new node's
+//! id, before that node's real entry. Version 0.2.0 writes and reads them there, and refuses any
+//! other field.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -33,7 +33,7 @@ pub struct JoinToken {
     pub node: NodeId,
     /// All members, the new one included.
     pub nodes: BTreeMap<NodeId, Addresses>,
-    /// The leader's peer CAs. `None` if the leader is of an older version.
+    /// The leader's peer CAs. `None` only in the simulation, which has no TLS.
     pub peer_trust: Option<PeerTrust>,
 }
 
@@ -158,24 +158,5 @@ mod tests {
             let refused = JoinToken::parse(bad).unwrap_err().to_string();
             assert!(refused.contains("incomplete"), "{refused}");
         }
-    }
-
-    #[test]
-    fn the_released_form_and_this_one_read_each_other() {
-        let json = URL_SAFE_NO_PAD
-            .decode(&token().to_text()[PREFIX.len()..])
-            .unwrap();
-        let released: Encoded<BTreeMap<NodeId, Addresses>> = serde_json::from_slice(&json).unwrap();
-        assert_eq!(released.nodes, token().nodes);
-
-        let text = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&released).unwrap());
-        let expected = JoinToken {
-            peer_trust: None,
-            ..token()
-        };
-        assert_eq!(
-            JoinToken::parse(&format!("{PREFIX}{text}")).unwrap(),
-            expected
-        );
     }
 }

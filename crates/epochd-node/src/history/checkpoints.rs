@@ -87,7 +87,6 @@ pub(super) async fn run(node: &Node) {
     loop {
         sleep(PAUSE).await;
         let _ = timeout(INTERVAL, checkpoints.wanted.notified()).await;
-        node.begin_history().await;
         let Signed {
             size,
             bundle_sequence,
@@ -205,7 +204,7 @@ fn checkpoint_of(node: &Node, edge: &Edge) -> Checkpoint {
 
 fn sign(node: &Node, checkpoint: &Checkpoint) -> Result<Vouched> {
     let state = node.state.read();
-    // During a key rotation, keep using the older key for as long as it signs certificates. A
+    // During a key rotation, keep using the earlier key for as long as it signs certificates. A
     // witness accepts the new key only once that key has been added to its configuration.
     let key = node.keys.signer(&state).or_else(|| node.keys.voter(&state));
     drop(state);

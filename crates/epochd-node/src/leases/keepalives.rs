@@ -4,7 +4,7 @@
 //!
 //! - A quorum has confirmed this leadership. Otherwise a deposed leader could promise more time to
 //!   a session that its successor is about to expire.
-//! - A majority has stored the renewal. Otherwise the next leader could count from an older one.
+//! - A majority has stored the renewal. Otherwise the next leader could count from an earlier one.
 //!
 //! The two rounds run concurrently. A keepalive that arrives meanwhile waits for the next batch. On
 //! an idle node a batch begins at once; under a steady load, [`Pacer`] spaces them by [`INTERVAL`].

@@ -176,7 +176,7 @@ impl LockDelays {
 
     /// Records the end times of delays, as the leader reports them. The delays may have begun
     /// before this process started.
-    pub(crate) fn record_ends(&mut self, ends: Vec<(Scope, Epoch, Duration)>) {
+    fn record_ends(&mut self, ends: Vec<(Scope, Epoch, Duration)>) {
         for (scope, epoch, until) in ends {
             let (known_epoch, known_until) = self.until.entry(scope).or_insert((epoch, until));
             // If the epochs differ, the report is about another delay, which this node will learn

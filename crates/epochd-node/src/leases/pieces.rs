@@ -3,8 +3,7 @@
 //!
 //! **Invariant: neither the time under a lock nor a message's size grows with the state.** There
 //! can be millions of rows, and keepalives need the same locks, threads and connections. One long
-//! step would hold them up until live workers lose their leases. The exception is a peer of an
-//! older release, which sends and receives all renewals in one message.
+//! step would hold them up until live workers lose their leases.
 
 use std::time::Duration;
 

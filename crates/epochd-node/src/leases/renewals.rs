@@ -10,7 +10,7 @@
 //! 1. **Replicate.** The leader acknowledges a keepalive only after a majority of the voters has
 //!    stored the renewal.
 //! 2. **Recover.** A new leader asks a majority. The two majorities share a node, so it learns of
-//!    every acknowledged renewal. A node that has answered refuses older leaders from then on.
+//!    every acknowledged renewal. A node that has answered refuses earlier leaders from then on.
 //! 3. **Restarts.** Renewals are stored in memory only, so the shared node may have forgotten them.
 //!    It then reports when it restarted, and all sessions count as renewed at that time, unless
 //!    another node can show that it missed no update until then.

@@ -148,7 +148,6 @@ impl DueTimers {
     }
 
     fn commands(&self, node: &Node) -> Vec<Command> {
-        let has_history = node.state.read().history().is_some();
         match self {
             Self::Sessions(sessions) => sessions
                 .iter()
@@ -162,7 +161,7 @@ impl DueTimers {
             Self::Waits(waits) => waits.iter().map(end_wait).collect(),
             Self::Abandoned(waits) => waits
                 .iter()
-                .filter_map(|wait| give_up(node, wait, has_history))
+                .filter_map(|wait| give_up(node, wait))
                 .collect(),
             // Use the timer's epoch, because the scope may be in a later delay by now.
             Self::LockDelays(delays) => {
@@ -193,7 +192,7 @@ fn end_wait(&(session, request_id): &WaitId) -> Command {
 
 /// Returns the command that ends an abandoned wait, or that releases the grant that the wait led
 /// to. Returns `None` if the session has claimed that grant.
-fn give_up(node: &Node, wait: &WaitId, has_history: bool) -> Option<Command> {
+fn give_up(node: &Node, wait: &WaitId) -> Option<Command> {
     let (session, request_id) = *wait;
     let Some(grant) = node.state.read().granted(session, request_id) else {
         return Some(end_wait(wait));
@@ -205,7 +204,7 @@ fn give_up(node: &Node, wait: &WaitId, has_history: bool) -> Option<Command> {
         scope: grant.scope,
         session: grant.session,
         epoch: grant.epoch,
-        unclaimed: has_history,
+        unclaimed: true,
     }))
 }
 

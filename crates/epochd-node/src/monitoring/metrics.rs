@@ -133,7 +133,6 @@ metrics_table! {
         grants "epochd_grants_total" "New grants applied";
         sessions_expired "epochd_sessions_expired_total" "Sessions that expired";
         attempts_replaced "epochd_attempts_replaced_total" "Attempts whose sessions a higher one has ended";
-        tasks_evicted "epochd_tasks_evicted_total" "Tasks that were forgotten early, to make room";
         backups_failed "epochd_backups_failed_total" "Attempts at a scheduled backup that failed";
         certificates "epochd_certificates_total" "Certificates signed";
         batched_calls "epochd_batched_calls_total" "Calls that arrived on a stream of batches";

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use epoch_core::{NodeId, Reason};
 use epoch_proto::health::AWAITS_SIGNING_KEY;
-use epochd_consensus::{CannotLead, clock};
+use epochd_consensus::{CannotLead, OutdatedPeer, clock};
 use epochd_machine::KeyStatus;
 
 use super::clock_status::real_ms;
@@ -33,6 +33,9 @@ pub enum Unready {
     NoLeader,
     #[error("no leader can be elected, because a majority of the voters is down or out of reach")]
     NoMajority,
+    /// No leader can be elected, and this node refuses a member's program.
+    #[error(transparent)]
+    Outdated(OutdatedPeer),
     /// This node cannot reach the leader, so it cannot forward calls.
     #[error("the leader, node {0}, does not answer this node")]
     Unreachable(NodeId),
@@ -82,9 +85,12 @@ impl Unready {
     /// Returns the reason in the refusal of an acquire, or of `/readyz`.
     pub fn reason(self) -> Reason {
         match self {
-            Self::Quiet | Self::Lost | Self::NoLeader | Self::NoMajority | Self::Removed => {
-                Reason::NoLeader
-            }
+            Self::Quiet
+            | Self::Lost
+            | Self::NoLeader
+            | Self::NoMajority
+            | Self::Outdated(_)
+            | Self::Removed => Reason::NoLeader,
             // Report `NoQuorum`, because such a node cannot be relied on as part of a quorum. With
             // `NotReady`, `/readyz` would answer 412.
             Self::Behind | Self::Unlinked(_) | Self::Learner(_) | Self::AwaitsKey => {
@@ -188,7 +194,10 @@ impl Node {
         match self.check_active() {
             Err(why) => why,
             Ok(()) if self.consensus.reaches_quorum() => Unready::NoLeader,
-            Ok(()) => Unready::NoMajority,
+            Ok(()) => match self.consensus.outdated_member() {
+                Some(peer) => Unready::Outdated(peer),
+                None => Unready::NoMajority,
+            },
         }
     }
 

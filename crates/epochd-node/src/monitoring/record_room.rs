@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use epoch_core::Principal;
 use epoch_proto::v1;
-use epochd_machine::{Format, RecordUsage, State, record_bytes_max};
+use epochd_machine::{RecordUsage, State, record_bytes_max};
 
 /// The status shows a finding once a limit is this full. The alert in alerts.yml has the same
 /// threshold.
@@ -42,9 +42,7 @@ fn rooms(state: &State) -> impl Iterator<Item = RecordRoom<'_>> {
     };
     // Ignore records without an owner once the cluster has permissions, because nobody can add to
     // them then.
-    let is_limited = |owner: &&Option<Principal>| {
-        state.format() >= Format::FOURTH && (owner.is_some() || state.is_open())
-    };
+    let is_limited = |owner: &&Option<Principal>| owner.is_some() || state.is_open();
     let owners = state
         .record_owners()
         .filter(is_limited)

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use epoch_core::Principal;
 use epoch_proto::v1;
-use epochd_machine::{Format, State, tasks_max};
+use epochd_machine::{State, tasks_max};
 
 use super::record_room::{NEAR_LIMIT_PERCENT, REPORTED_MAX};
 
@@ -17,9 +17,6 @@ pub(super) fn cluster_percent(state: &State) -> Option<u32> {
 /// Lists the owners whose limits are nearly full. Every caller gets the same entries, and so the
 /// same health verdict, but does not see other tenants' names.
 pub(super) fn near_limit(state: &State, caller: Option<&Principal>) -> Vec<v1::TaskUsage> {
-    if state.format() < Format::FIFTH {
-        return Vec::new();
-    }
     let may_see = |principal: &&Principal| caller == Some(principal) || state.may_operate(caller);
     let count = |tasks: usize| u32::try_from(tasks).unwrap_or(u32::MAX);
     let mut near = Vec::new();

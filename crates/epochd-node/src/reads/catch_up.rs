@@ -10,7 +10,6 @@ use epoch_proto::v1::StatusRequest;
 use epoch_proto::v1::cluster_service_client::ClusterServiceClient;
 use epochd_consensus::Traffic;
 use tokio::time::{sleep, timeout};
-use tonic::Request;
 
 use super::leadership_checks::CheckError;
 use crate::monitoring::readiness::Unready;
@@ -55,18 +54,12 @@ impl Node {
     }
 
     /// Waits until this node has applied everything that the cluster acknowledged before this call.
-    /// A follower sends `request` to the leader; a leader of an older version requires a credential
-    /// in that request.
-    pub async fn catch_up(&self, request: Request<StatusRequest>) -> Result<(), NotCurrent> {
+    pub async fn catch_up(&self) -> Result<(), NotCurrent> {
         let leader = self.leader()?;
         let index = if leader == self.id {
             self.read_index().await?
         } else {
-            let asked = timeout(
-                self.consensus.stretch(ANSWER_WITHIN),
-                self.ask_read_index(request),
-            )
-            .await;
+            let asked = timeout(self.consensus.stretch(ANSWER_WITHIN), self.ask_read_index()).await;
             asked.ok().flatten().ok_or(NotCurrent::Leader(leader))?
         };
         let behind = || index.saturating_sub(self.state.read().index());
@@ -80,13 +73,12 @@ impl Node {
             .map_err(|_elapsed| NotCurrent::Behind(behind()))
     }
 
-    async fn ask_read_index(&self, request: Request<StatusRequest>) -> Option<u64> {
+    async fn ask_read_index(&self) -> Option<u64> {
         let consensus = &self.consensus;
         let (leader, addresses) = consensus.leader()?;
         let channel = consensus.channel(leader, &addresses.peer, Traffic::Calls);
         let mut client = ClusterServiceClient::new(channel.ok()?);
-        let status = client.status(request).await.ok()?.into_inner();
-        // Check who leads, because a node of an older version answers even if it is not the leader.
-        (status.leader == Some(leader)).then_some(status.applied)
+        let status = client.status(StatusRequest {}).await.ok()?;
+        Some(status.get_ref().applied)
     }
 }

@@ -14,7 +14,6 @@ use epoch_core::{NodeId, SignedBundle, SigningKey};
 use epochd_consensus::offline::has_been_served;
 use epochd_enrolment::TlsKey;
 use epochd_enrolment::messages::{Founding, MemberKind, PublicKeys};
-use epochd_machine::Format;
 use epochd_net::tls::own_keys;
 use epochd_node::bootstrap::{BootstrapFile, FirstOperator, FirstTrust, JoinToken, WAITING};
 use epochd_node::login::token_hash::decode_hash;
@@ -133,7 +132,7 @@ impl WaitingFolder {
             token: decode_hash(founding.token_hash).context("the token's hash is malformed")?,
         });
         let mut bootstrap = BootstrapFile::new(node, nodes, &FirstTrust { bundle, operator });
-        bootstrap.raise_to = (founding.format > Format::FIRST.0).then_some(founding.format);
+        bootstrap.raise_to = Some(founding.format);
         Ok(bootstrap)
     }
 }

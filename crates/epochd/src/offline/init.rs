@@ -95,10 +95,6 @@ pub struct InitOptions {
     /// addresses, and one for an operator.
     #[arg(long)]
     dev_certs: bool,
-    /// The format of the cluster's data. Give a lower one if older versions are to run it [default:
-    /// the newest].
-    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=i64::from(Format::NEWEST.0)))]
-    format: Option<u8>,
     #[command(flatten)]
     trust: TrustArgs,
 }
@@ -154,9 +150,8 @@ pub fn create_cluster(
     let trust = options
         .trust
         .create(out, cluster_id, incarnation, &folders.paths)?;
-    let format = options.format.unwrap_or(Format::NEWEST.0);
     folders.write_bootstrap_files(&trust, |_, bootstrap| {
-        bootstrap.raise_to = (format > Format::FIRST.0).then_some(format);
+        bootstrap.raise_to = Some(Format::NEWEST.0);
         Ok(())
     })
 }

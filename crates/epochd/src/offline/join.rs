@@ -47,6 +47,10 @@ pub fn run(args: &JoinArgs) -> anyhow::Result<CreatedFolders> {
     );
     let own = token.nodes.get(&token.node);
     let own = own.context("the join token does not have its own node")?;
+    let trust = token.peer_trust.as_ref().context(
+        "the join token names no peer CA, so a release before 0.2.0 made it: upgrade the cluster, and \
+         add the member again (upgrade step \"Stop a cluster older than 0.2.0\" in the changelog of 0.3.0)",
+    )?;
     let peers = PeerCertificates::begin(folder, token.cluster_id, &args.ca)?;
     let clients = args
         .dev_certs
@@ -55,22 +59,13 @@ pub fn run(args: &JoinArgs) -> anyhow::Result<CreatedFolders> {
         .transpose()?;
     let node = token.node;
     let mut advice = Vec::new();
-    if let Some(trust) = &token.peer_trust {
-        let written = peers.write_if_trusted(node, folder, trust);
-        let missing = written.context("no node was made with this --peer-ca-cert")?;
-        if missing > 0 {
-            advice.push(format!(
-                "--peer-ca-cert lacks {missing} of the CAs that the cluster trusts. If any node has or \
-                 gets a certificate from those, copy its tls/peer-ca.pem to the new node."
-            ));
-        }
-    } else {
-        peers.write(node, folder)?;
-        advice.push(
-            "The CA was not checked, because an older version made this token. Compare --peer-ca-cert \
-             with a node's tls/peer-ca.pem."
-                .to_owned(),
-        );
+    let written = peers.write_if_trusted(node, folder, trust);
+    let missing = written.context("no node was made with this --peer-ca-cert")?;
+    if missing > 0 {
+        advice.push(format!(
+            "--peer-ca-cert lacks {missing} of the CAs that the cluster trusts. If any node has or \
+             gets a certificate from those, copy its tls/peer-ca.pem to the new node."
+        ));
     }
     if let Some(clients) = clients {
         clients.write(own, folder)?;

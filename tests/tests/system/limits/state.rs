@@ -261,68 +261,6 @@ mod optimised {
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs release builds: run scripts/test long"]
-    async fn a_cluster_at_format_3_that_is_full_of_records_says_so_and_can_be_cleared() -> Result<()>
-    {
-        let mut cluster = Cluster::init_single_as(&["--format", "3"])?
-            .started()
-            .await?;
-        let client = &cluster.library_client()?;
-        let session_id = scale::open(client, "tenant").await?;
-        let put = async |grant: &Grant, bytes| {
-            let request = PutRecordRequest {
-                scope: grant.scope.clone(),
-                epoch: grant.epoch,
-                session_id: session_id.clone(),
-                value: vec![7; bytes],
-                ..PutRecordRequest::default()
-            };
-            anyhow::Ok(client.record_put(request).await?)
-        };
-        let small = acquire_range(client, &session_id, 0..64).await?;
-        put(&small[0], 0).await?;
-        for first in (64..).step_by(64) {
-            let grants = acquire_range(client, &session_id, first..first + 64).await?;
-            let all = futures::future::join_all(grants.iter().map(|grant| put(grant, 4_096))).await;
-            if let Some(refused) = all.into_iter().find(Result::is_err) {
-                is_over_limit(refused)?;
-                break;
-            }
-        }
-        // Fill the remaining space with empty writes. Each adds an intent, until there is no room
-        // even for that.
-        for grant in small[1..]
-            .iter()
-            .flat_map(|grant| [grant; 16])
-            .chain([&small[0]; 8])
-        {
-            drop(put(grant, 0).await);
-        }
-        is_over_limit(put(&small[0], 0).await)?;
-        let is_reported = async || {
-            let status = cluster.client(1)?.cluster().await?;
-            anyhow::Ok(status["health"].to_string().contains("records_near_limit"))
-        };
-        ensure!(is_reported().await?);
-
-        let delete = DeleteRecordRequest {
-            scope: small[0].scope.clone(),
-            epoch: small[0].epoch,
-            session_id: session_id.clone(),
-            ..DeleteRecordRequest::default()
-        };
-        ensure!(client.record_delete(delete).await?.deleted);
-        client.close(CloseRequest { session_id }).await?;
-        cluster
-            .epochctl_ok(&["record", "clear", "--all", "--yes"])
-            .await?;
-        ensure!(!is_reported().await?);
-        let left = client.record_list(Default::default()).await?;
-        assert_eq!(left.records, []);
-        cluster.unharmed()
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test long"]
     async fn a_new_leader_resends_little_of_a_long_log() -> Result<()> {
         const LOG_MIB: u64 = 128;
         // Prevent snapshots and checkpoints, so that almost all bytes that an idle node writes go

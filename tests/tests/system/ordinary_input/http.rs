@@ -88,7 +88,9 @@ async fn a_bad_encoding_or_type_is_named(client: &JsonClient) -> Result<()> {
     let post = async |body: &[u8]| client.raw("POST", "/v1/sessions", body).await;
     assert_eq!(post(WITH_BOM.as_bytes()).await?.ok()?["holder"], "h");
     let utf16: Vec<_> = WITH_BOM.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    names_cause(&post(&utf16).await?, 400, "UTF-16")?;
+    assert_eq!(post(&utf16).await?.ok()?["holder"], "h");
+    names_cause(&post(&utf16[2..]).await?, 400, "the body")?;
+    names_cause(&post(b"{\"holder\": \"caf\xe9\"}").await?, 400, "UTF-8")?;
     names_cause(&post(GZIP).await?, 400, "gzip")?;
     let declared = client
         .request("POST", "/v1/sessions")?

@@ -182,7 +182,7 @@ async fn restore_sample(format: u8) -> Result<()> {
     let rules = format!("Identity rules: {}", u8::from(format >= 3));
     output.exits(0, &["first of \"operator\"", &rules])?;
     start(&mut new).await?;
-    assert_eq!(new.client(1)?.cluster().await?["format"], format);
+    epoch_tests::eventually!(new.client(1)?.cluster().await?["format"] == 5);
     new.client(1)?.get("/v1/members", &[]).await?.ok()?;
     assert_eq!(
         status_with(&new, Some(&token(&old, "operator.token")?)).await?,

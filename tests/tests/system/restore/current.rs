@@ -11,8 +11,7 @@ use epoch_tests::proxy::{Pass, Proxies};
 use epoch_tests::scale;
 use epochd_store::snapshot::Backup;
 
-/// Returns the number of grants in a backup that is fetched with a single call, as older versions
-/// of `epochctl` do.
+/// Returns the number of grants in a backup that is fetched with a single call.
 async fn grants_in_backup(endpoints: &str) -> Result<usize> {
     let (mut parts, mut bytes) = (scale::client(endpoints)?.backup().await?, Vec::new());
     while let Some(part) = parts.next().await? {

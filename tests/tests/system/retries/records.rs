@@ -222,10 +222,8 @@ async fn write(
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test all"]
-async fn over_json_the_answer_confirms_a_request_id_from_format_5_on() -> Result<()> {
-    let cluster = Cluster::init_single_as(&["--format", "4"])?
-        .started()
-        .await?;
+async fn over_json_the_answer_confirms_a_request_id() -> Result<()> {
+    let cluster = Cluster::init_single_as(&[])?.started().await?;
     let grant = hold(&cluster, "crawl").await?;
     let put = async |id: u64, value: &str| {
         write(
@@ -236,17 +234,6 @@ async fn over_json_the_answer_confirms_a_request_id_from_format_5_on() -> Result
         )
         .await
     };
-    put_pages(&grant, 1).await?;
-    for id in [9, 8] {
-        ensure!(put(id, "").await?.ok()?.get("request_id").is_none());
-    }
-    eventually!(
-        cluster
-            .epochctl_ok(&["version", "raise"])
-            .await?
-            .contains("format 5")
-    );
-
     let first = put(2, "").await?.ok()?;
     let revision = &first["revision"];
     assert_eq!(
@@ -263,8 +250,7 @@ async fn over_json_the_answer_confirms_a_request_id_from_format_5_on() -> Result
     let late = write(&cluster, &grant, "DELETE", json!({"request_id": 1})).await?;
     late.is_problem(422, "REQUEST_ID_TOO_OLD")?;
     assert_eq!([&late.body["highest"], &late.body["forgotten"]], [2, 0]);
-    // An already released client library sends no request id, and may refuse an answer that
-    // contains one. So the answer must have none.
+    // The answer to a write without a request id has none either.
     let plain = write(
         &cluster,
         &grant,

@@ -56,7 +56,7 @@ async fn repeat(mut call: Call, shared: Arc<Shared>) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test all"]
 async fn a_repeated_change_is_reported_as_done_and_a_wrong_name_is_not() -> Result<()> {
-    let mut cluster = Cluster::init_single_as(&["--operator", "ops", "--format", "3"])?;
+    let mut cluster = Cluster::init_single_as(&["--operator", "ops"])?.seeded_at(5)?;
     let token = cluster.path().join("operator.token");
     cluster.call_as(fs::read_to_string(&token)?.trim());
     cluster.start_all().await?;
@@ -83,8 +83,6 @@ async fn a_repeated_change_is_reported_as_done_and_a_wrong_name_is_not() -> Resu
         Ok(())
     };
 
-    says("version raise", "raised to format 4").await?;
-    says("version raise", "raised to format 5").await?;
     says("version raise", "raised to format 6").await?;
     says("version raise", "at format 6 already").await?;
     let put = format!(

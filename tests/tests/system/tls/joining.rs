@@ -72,7 +72,7 @@ async fn the_wrong_ca_is_refused_and_an_intermediate_joins_during_a_rotation() -
     let client = cluster.library_client()?;
     eventually!(client.members().await?.peer_cas == [old, new]);
     let as_json = cluster.client(1)?.get("/v1/members", &[]).await?.ok()?;
-    ensure!(as_json.get("peer_cas").is_none(), "older clients refuse it");
+    ensure!(as_json.get("peer_cas").is_none(), "only gRPC has it");
 
     let token = &join_token(&cluster).await?;
     join(keys, token, &[old], old_key)

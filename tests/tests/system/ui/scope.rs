@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::{Cluster, number};
-use epoch_tests::{folder, token_hash, wait};
+use epoch_tests::{folder, token_hash};
 use serde_json::json;
 
 use super::acquire_many;
@@ -116,21 +116,13 @@ async fn any_name_has_a_page_and_stays_text() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test all"]
-async fn a_timeline_begins_with_the_raise_and_its_pages_have_each_grant_once() -> Result<()> {
-    let mut cluster = Cluster::init_as(&["--format", "2"])?.started().await?;
+async fn the_pages_of_a_timeline_have_each_grant_once() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
     let leader = cluster.leader().await?;
     let (client, viewer) = (cluster.client(leader)?, Viewer::new(&cluster, leader)?);
     let session = client.open(&"<".repeat(256), "1h").await?;
     let mut epochs = vec![client.acquire("a", &session, 1).await?.ok()?["epoch"].to_string()];
     let mut events = viewer.events("?scope=a").await?;
-    let old = events.until("timeline", "at format 2").await?;
-    tells(&old, "holder", &[&epochs[0]])?;
-    let advice = between(&old, "<code>epochctl ", "<").flat_map(str::split_whitespace);
-    let advice: Vec<_> = advice.into_iter().collect();
-    // Retry, because the leader refuses the raise if it has not heard from a peer for half a
-    // second.
-    let raise = async || cluster.epochctl_ok(&advice).await;
-    wait::until("the format is raised", raise).await?;
     events.until("timeline", &epochs[0]).await?;
 
     let mut reissue = json!({"scope": "a", "session_id": session, "reissue": true});

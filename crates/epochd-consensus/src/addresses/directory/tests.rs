@@ -32,7 +32,7 @@ fn moved() -> Directory {
 
 fn ping(from: &Directory, to: &mut Directory) {
     let message = from.news_for(to.me).into_message();
-    to.on_news(from.me, Some(News::of(&message)));
+    to.on_news(from.me, News::of(&message));
 }
 
 #[test]

@@ -238,3 +238,27 @@ async fn a_lost_node_sends_nothing() {
     assert_eq!(refused.to_string(), Forbidden::OwnLoss.to_string());
     send(&one, &two, beat(None)).await.unwrap_err();
 }
+
+#[tokio::test]
+async fn a_process_that_cannot_read_the_lowest_served_format_is_refused_until_its_upgrade() {
+    // Node 1 has verified node 2's process, as it would have before its own upgrade.
+    let (one, two) = TestNode::pair().await;
+    let mut client = two.link_to(&one).client(Traffic::Peer).unwrap();
+    let mut introduction = two.consensus.peers.gossip.introduction_for(1).unwrap();
+    introduction.formats.as_mut().unwrap().highest = 4;
+    for introduction in [Some(introduction), None] {
+        let ping = two.consensus.ping_request(1, introduction);
+        let refused = client.ping(ping).await.unwrap_err();
+        assert_eq!(refused.code(), Code::PermissionDenied);
+        assert!(refused.message().contains("upgrade step"), "{refused}");
+    }
+    let refused = ask_for_vote(&one, &two).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied);
+    let campaign = VoteRequest::new(Vote::new(5, 1), None);
+    let unsent = one.link_to(&two).request_vote(&campaign).await.unwrap_err();
+    assert!(unsent.to_string().contains("upgrade step"), "{unsent}");
+
+    let upgraded = two.after_a_crash().await;
+    one.ping(&upgraded).await;
+    one.link_to(&upgraded).check_may_send().unwrap();
+}

@@ -252,7 +252,7 @@ fn a_conflict_below_what_was_acknowledged_under_the_same_vote_is_a_loss() {
         Err(UntrustedPeer::Lost(PEER))
     );
     assert_eq!(record_conflict(vote(3, 1), 11), Ok(()));
-    // What was acknowledged under an older vote may have been truncated since.
+    // What was acknowledged under an earlier vote may have been truncated since.
     assert_eq!(record_conflict(vote(4, 1), 10), Ok(()));
 }
 

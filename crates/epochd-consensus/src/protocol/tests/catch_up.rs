@@ -13,7 +13,7 @@ impl Protocol {
         let committed = log_id(1, committed);
         self.on_commit(&committed.leader_id, Some(committed));
         self.check_catch_up(Some(log_id(1, applied)));
-        self.is_caught_up(self.me)
+        self.is_caught_up()
     }
 
     /// Commits one entry in each tick, and applies it `lag` ticks later. Returns whether this node is
@@ -35,7 +35,7 @@ impl Protocol {
 #[test]
 fn a_started_node_is_behind_while_it_lacks_one_entry() {
     let mut node = voter(2);
-    assert!(!node.is_caught_up(2));
+    assert!(!node.is_caught_up());
     assert!((0..200).all(|_| !node.ticks(8, 7)));
     assert!(node.ticks(8, 8));
 }
@@ -67,7 +67,7 @@ fn after_a_pause_the_heartbeats_that_have_waited_prove_nothing() {
     let mut node = voter(2);
     assert!(node.ticks(8, 8));
     node.wait(SECOND);
-    assert!(!node.is_caught_up(2));
+    assert!(!node.is_caught_up());
     assert!(!node.ticks(8, 8));
     assert!((0..5).all(|_| !node.ticks(900, 8)));
     assert!(!node.ticks(8, 8), "an overtaken append");
@@ -79,22 +79,7 @@ fn the_commit_index_of_a_leader_that_has_committed_nothing_is_no_target() {
     let mut node = voter(2);
     node.on_commit(&LeaderId::new(2, 3), Some(log_id(1, 8)));
     node.check_catch_up(Some(log_id(1, 8)));
-    assert!(!node.is_caught_up(2));
-}
-
-#[test]
-fn an_older_peer_is_judged_by_its_log() {
-    let mut node = voter(2);
-    for (stored, is_quiet, is_caught_up) in [(7, false, false), (8, false, true), (8, true, false)]
-    {
-        node.gets_answer(3, |answer| {
-            answer.flush_us = Some(1);
-            answer.quiet = is_quiet;
-            answer.last_log_id = Some(encode(&log_id(1, stored)).unwrap());
-        });
-        node.ticks(8, 8);
-        assert_eq!(node.is_caught_up(3), is_caught_up, "{stored}");
-    }
+    assert!(!node.is_caught_up());
 }
 
 #[test]
@@ -117,11 +102,9 @@ fn a_started_node_waits_once_for_both_directions_of_each_link() {
 
 #[test]
 fn a_started_node_waits_for_no_voter_that_may_be_down() {
-    for of_leader in [Some(Unreached { voters: vec![3] }), None] {
-        let mut node = voter(2);
-        node.wait(SECOND);
-        node.follows(1);
-        node.gets_answer(1, |answer| answer.unreached = of_leader);
-        assert_eq!(node.awaited_link(), None);
-    }
+    let mut node = voter(2);
+    node.wait(SECOND);
+    node.follows(1);
+    node.gets_unreached(1, &[3]);
+    assert_eq!(node.awaited_link(), None);
 }

@@ -87,24 +87,21 @@ fn the_time_out_of_an_election_grows_with_each_failure_and_with_the_flush() {
 }
 
 #[test]
-fn the_first_entry_is_written_beside_peers_that_have_only_voted() {
-    let may_initialize = |flush_us, last: Option<LogId>| {
+fn the_first_entry_is_written_only_beside_peers_without_later_entries() {
+    let may_initialize = |last: Option<LogId>| {
         let mut node = voter(2);
         node.gets_answer(3, |answer| {
-            answer.initialized = true;
-            answer.flush_us = flush_us;
             answer.last_log_id = last.map(|id| encode(&id).unwrap());
         });
         let while_reachable = node.may_initialize();
         node.wait(SECOND * 60);
         (while_reachable, node.may_initialize())
     };
-    assert_eq!(may_initialize(Some(0), None), (true, true));
+    assert_eq!(may_initialize(None), (true, true));
     let first = Some(LogId::default());
-    assert_eq!(may_initialize(Some(0), first), (false, true));
+    assert_eq!(may_initialize(first), (false, true));
     let later = Some(log_id(1, 1));
-    assert_eq!(may_initialize(Some(0), later), (false, false));
-    assert_eq!(may_initialize(None, None), (false, false), "an older node");
+    assert_eq!(may_initialize(later), (false, false));
 }
 
 #[test]

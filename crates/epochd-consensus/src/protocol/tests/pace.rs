@@ -4,7 +4,6 @@ use super::*;
 
 #[test]
 fn a_disk_is_slow_only_beside_a_voter_that_could_lead_a_much_faster_majority() {
-    let older_node = (None, None);
     for (own_ms, reported_ms, knows_time, is_slow) in [
         (600, (Some(2), Some(2)), true, true),
         (600, (Some(2), Some(2)), false, false),
@@ -12,8 +11,6 @@ fn a_disk_is_slow_only_beside_a_voter_that_could_lead_a_much_faster_majority() {
         (9_000, (Some(2), None), true, false),
         (4_000, (Some(2), Some(1_200)), true, false),
         (6_000, (Some(2), Some(1_200)), true, true),
-        (1_200, older_node, true, false),
-        (6_000, older_node, true, true),
     ] {
         let mut node = voter(1);
         node.flushes_in(ms(own_ms));

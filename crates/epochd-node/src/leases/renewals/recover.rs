@@ -90,7 +90,7 @@ impl RenewalRecovery {
         let view = node.consensus.view_now();
         let earlier = node.state.read().led_before(self.leadership);
         let last_to_serve = node.renewals().last_to_serve(&earlier);
-        // Do this before any early return, because it also makes this node's own table refuse older
+        // Do this before any early return, because it also makes this node's own table refuse earlier
         // leaders.
         let own = node
             .renewals()

@@ -3,7 +3,7 @@
 //!
 //! **Invariant: [`replicate_renewals`] succeeds only once a majority has stored the renewals.**
 //! Keepalives are acknowledged on that result. With fewer nodes, the next leader could ask a
-//! majority that has only an older renewal, and expire the session early.
+//! majority that has only an earlier renewal, and expire the session early.
 //!
 //! A peer that is new to this source needs the whole table, and a restarted peer also needs the
 //! lock delays. Whatever does not fit into one message follows in pieces, in the background, so
@@ -19,7 +19,7 @@ use epochd_consensus::clock;
 use epochd_machine::{Leadership, SessionKey};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::messages::{
     ANSWER_WITHIN, delay_message, filling_of, lease_client, other_voters, renewals_message,
@@ -105,23 +105,17 @@ impl PeerUpdate {
     async fn send(self, renewed: Arc<RenewalTimes>) -> Result<NodeId, Status> {
         let peer = self.peer;
         let mut client = lease_client(&self.node, peer, &self.address)?;
-        let sending = self.node.renewal_streams.send(
-            (peer, &self.address),
-            client.clone(),
-            self.request(&renewed),
-            async |mut client, all| client.note_stream(all).await,
-            async |mut client, one| client.note(one).await,
-        );
-        let mut response = match sending.await {
-            // A peer whose version lacks this service counts towards the majority. That is safe,
-            // because that peer cannot answer a new leader's recovery either, and so never counts
-            // towards the recovery's majority.
-            Err(status) if status.code() == Code::Unimplemented => return Ok(peer),
-            response => response?,
-        };
+        let mut streaming = client.clone();
+        let open = |all| async move { streaming.note_stream(all).await };
+        let streams = &self.node.renewal_streams;
+        let sending = streams.send((peer, &self.address), self.request(&renewed), open);
+        let mut response = sending.await?;
         if response.wants_whole {
-            let request = self.first_request(&renewed, response.takes_pieces)?;
+            let request = self.first_request(&renewed);
             response = client.note(request).await?.into_inner();
+        }
+        if response.wants_whole {
+            return Err(Status::aborted("the peer has not stored the update"));
         }
         if response.filling.is_some() || response.lacks_delays_after.is_some() {
             self.spawn_fill(response);
@@ -144,36 +138,18 @@ impl PeerUpdate {
 
     /// Returns the update for a peer that has nothing from this source: the whole table if it fits
     /// one message, or else an announcement that the table follows in pieces.
-    fn first_request(
-        &self,
-        renewed: &[(SessionKey, Duration)],
-        takes_pieces: bool,
-    ) -> Result<NoteRequest, Status> {
+    fn first_request(&self, renewed: &[(SessionKey, Duration)]) -> NoteRequest {
         let first_page = self.node.renewals().page(self.source, None);
-        if takes_pieces {
-            return Ok(match first_page {
-                Some((all, has_more)) if !has_more => NoteRequest {
-                    whole: true,
-                    ..self.request(&all)
-                },
-                _ => NoteRequest {
-                    begins_pieces: true,
-                    ..self.request(renewed)
-                },
-            });
+        match first_page {
+            Some((all, has_more)) if !has_more => NoteRequest {
+                whole: true,
+                ..self.request(&all)
+            },
+            _ => NoteRequest {
+                begins_pieces: true,
+                ..self.request(renewed)
+            },
         }
-        // A peer whose version does not accept pieces needs the table in one message, so it stores
-        // nothing until this leader has recovered all of it. That peer gets only the first piece of
-        // the lock delays; if it becomes leader, it restarts the other delays.
-        if first_page.is_none() {
-            return Err(Status::unavailable("the renewals are still being recalled"));
-        }
-        let all = self.node.renewals().whole();
-        Ok(NoteRequest {
-            whole: true,
-            delays: delays_after(&self.node, ""),
-            ..self.request(&all)
-        })
     }
 
     /// Starts to send what the peer lacks, unless a task does so already.

@@ -1,6 +1,6 @@
 //! The follower's side: stores the leader's updates, and answers a new leader's recovery.
 //!
-//! **Invariant: a node stores nothing from a leadership that is older than the vote on the node's
+//! **Invariant: a node stores nothing from a leadership that is earlier than the vote on the node's
 //! disk.** The renewal table refuses deposed leaders too, but a restart erases its memory of them.
 //! A late update from a deposed leader could then make the node look as if it had never restarted,
 //! and hide the fact that it has lost a later leader's renewals.
@@ -41,7 +41,7 @@ enum SourceRefusal {
     #[error("the source is another node")]
     NotTheCaller,
     #[error("this node follows a later leader")]
-    OlderThanVote,
+    BeforeVote,
     #[error("there is a later leadership")]
     Superseded,
 }
@@ -51,7 +51,7 @@ impl From<SourceRefusal> for Status {
         let message = refusal.to_string();
         match refusal {
             SourceRefusal::NotTheCaller => Self::invalid_argument(message),
-            SourceRefusal::OlderThanVote => Self::unavailable(message),
+            SourceRefusal::BeforeVote => Self::unavailable(message),
             SourceRefusal::Superseded => Self::failed_precondition(message),
         }
     }
@@ -72,7 +72,7 @@ impl RenewalServer {
         // Accept a newer leader even before this node follows it. For a second after its start, a
         // node follows no leader, and the leader may fail within that second.
         if self.0.consensus.view_now().voted > source.leadership {
-            return Err(SourceRefusal::OlderThanVote.into());
+            return Err(SourceRefusal::BeforeVote.into());
         }
         Ok(source)
     }
@@ -122,9 +122,6 @@ impl RenewalServer {
             UpdateResult::WantsWhole => true,
             UpdateResult::Superseded => return Err(SourceRefusal::Superseded.into()),
         };
-        self.0
-            .delays()
-            .record_ends(delay_ends(&request.delays, now));
         Ok(self.response(&renewals, wants_whole))
     }
 }
@@ -173,21 +170,13 @@ impl LeaseService for RenewalServer {
         &self,
         request: Request<RecallRequest>,
     ) -> Result<Response<RecallResponse>, Status> {
-        let RecallRequest {
-            envelope,
-            term,
-            takes_pages,
-        } = request.get_ref();
+        let RecallRequest { envelope, term, .. } = request.get_ref();
         let node = self.0.consensus.check_from(&request, envelope)?;
         let mut renewals = self.0.renewals();
         let now = clock::boot();
         let leadership = Leadership { term: *term, node };
         let answer = renewals.answer_recovery(self.0.id, leadership, now);
-        let mut answer = answer.ok_or(SourceRefusal::Superseded)?;
-        if answer.has_more && !takes_pages {
-            answer.renewed = renewals.whole();
-            answer.has_more = false;
-        }
+        let answer = answer.ok_or(SourceRefusal::Superseded)?;
         drop(renewals);
         let complete = answer.complete;
         Ok(Response::new(RecallResponse {

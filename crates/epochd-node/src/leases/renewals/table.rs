@@ -5,7 +5,7 @@
 //!
 //! - **Under one source, a renewal time only moves forward.** Updates can arrive late and out of
 //!   order, and an old one must not undo a renewal that was acknowledged since.
-//! - **After it has answered a new leader, the table refuses all older leaders,** like an acceptor
+//! - **After it has answered a new leader, the table refuses all earlier leaders,** like an acceptor
 //!   after a promise in Paxos. Otherwise a deposed leader could still get a majority for a renewal
 //!   that its successor never sees.
 //! - **Only a whole table is offered to a new leader.** A node that still lacks pieces answers as
@@ -275,7 +275,7 @@ impl RenewalTable {
     fn track_source(&mut self, transit: Transit) {
         let timely = *self.timely.get_or_insert(transit);
         let Some(between_sends) = transit.sent.checked_sub(timely.sent) else {
-            // Ignore an older update that arrives after a newer one.
+            // Ignore an earlier update that arrives after a newer one.
             return;
         };
         let between_arrivals = transit.arrived.saturating_sub(timely.arrived);
@@ -319,8 +319,8 @@ impl RenewalTable {
         Some(now.saturating_sub(*renewed))
     }
 
-    /// Returns the renewals of all sessions at once, for a peer whose version does not accept
-    /// pieces.
+    /// Returns the renewals of all sessions at once.
+    #[cfg(test)]
     pub(super) fn whole(&self) -> RenewalTimes {
         self.renewed.iter().map(|(key, at)| (*key, *at)).collect()
     }
@@ -348,7 +348,7 @@ impl RenewalTable {
         Some((page, has_more))
     }
 
-    /// Answers a new leader, and refuses older leaders from now on. `node` is this node's id.
+    /// Answers a new leader, and refuses earlier leaders from now on. `node` is this node's id.
     /// Returns `None` if there is a later leadership.
     pub(super) fn answer_recovery(
         &mut self,

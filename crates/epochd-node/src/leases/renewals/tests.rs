@@ -89,7 +89,7 @@ fn updates_that_arrive_late_never_make_a_renewal_earlier() {
 }
 
 #[test]
-fn once_a_new_leader_has_asked_nothing_is_stored_for_an_older_one() {
+fn once_a_new_leader_has_asked_nothing_is_stored_for_an_earlier_one() {
     let mut renewals = stored_at(20);
     assert!(renewals.answer_recovery(1, next(4), ms(9_000)).is_some());
     let stored = renewals.store_update(FIRST, SEQUENCE, false, &[(SESSION, ms(30))], at(30));
@@ -220,7 +220,7 @@ fn a_node_passes_over_its_own_leaderships_that_never_served() {
     renewals.lead(source(5));
     assert_eq!(renewals.last_to_serve(&led), Some(next(5)));
     renewals.lead(source(7));
-    // An older leadership that starts serving late must not displace a newer one in the result.
+    // An earlier leadership that starts serving late must not displace a newer one in the result.
     renewals.lead(source(5));
     assert_eq!(renewals.last_to_serve(&led), Some(next(7)));
 }
