@@ -50,7 +50,7 @@ pub struct Renewals {
     #[prost(uint64, repeated, tag = "3")]
     pub ages_ms: ::prost::alloc::vec::Vec<u64>,
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NoteRequest {
     /// Identifies the sender and the receiver. The envelope's body is empty.
     #[prost(message, optional, tag = "1")]
@@ -62,10 +62,6 @@ pub struct NoteRequest {
     pub whole: bool,
     #[prost(message, optional, tag = "4")]
     pub renewals: ::core::option::Option<Renewals>,
-    /// The running lock delays. The leader sends them here only to older nodes, and only if `whole` is
-    /// true.
-    #[prost(message, repeated, tag = "5")]
-    pub delays: ::prost::alloc::vec::Vec<DelayLeft>,
     /// When the note was sent, by the sender's CLOCK_BOOTTIME.
     #[prost(uint64, tag = "6")]
     pub sent_ms: u64,
@@ -75,8 +71,7 @@ pub struct NoteRequest {
     /// True if the sender had the receiver's answer to the previous note before it began this note.
     #[prost(bool, tag = "8")]
     pub after_answer: bool,
-    /// Announces that the renewals of all sessions follow in Fill calls. The leader sets this only if
-    /// the receiver has reported `takes_pieces`.
+    /// Announces that the renewals of all sessions follow in Fill calls.
     #[prost(bool, tag = "9")]
     pub begins_pieces: bool,
 }
@@ -135,7 +130,7 @@ pub struct NoteResponse {
     /// leader must then send the renewals of all sessions.
     #[prost(bool, tag = "1")]
     pub wants_whole: bool,
-    /// True if the receiver accepts Fill calls. Older nodes do not set this field.
+    /// Always true. Without it, a leader of 0.2.0 would send all renewals in one note.
     #[prost(bool, tag = "2")]
     pub takes_pieces: bool,
     /// The receiver's progress, while it is still receiving the renewals of all sessions.
@@ -151,11 +146,10 @@ pub struct RecallRequest {
     /// Identifies the sender and the receiver. The envelope's body is empty.
     #[prost(message, optional, tag = "1")]
     pub envelope: ::core::option::Option<Envelope>,
-    /// The new leader's term. From now on the receiver refuses notes of older leaders.
+    /// The new leader's term. From now on the receiver refuses notes of earlier leaders.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// True if the caller accepts the renewals in pages. If false, the answer has all renewals at
-    /// once.
+    /// Always true. Without it, a node of 0.2.0 would answer with all renewals at once.
     #[prost(bool, tag = "3")]
     pub takes_pages: bool,
 }
@@ -329,7 +323,7 @@ pub struct PingRequest {
     /// either.
     #[prost(message, optional, tag = "2")]
     pub introduction: ::core::option::Option<Introduction>,
-    /// The node's view of the members' addresses. Older nodes leave it out.
+    /// The node's view of the members' addresses. Always set.
     #[prost(message, optional, tag = "40")]
     pub addresses: ::core::option::Option<AddressNews>,
 }
@@ -355,7 +349,7 @@ pub struct Introduction {
     /// hash.
     #[prost(message, repeated, tag = "6")]
     pub hashes: ::prost::alloc::vec::Vec<IndexHash>,
-    /// The formats that the node can read.
+    /// The formats that the node can read. The receiver refuses a node that cannot read format 5.
     #[prost(message, optional, tag = "7")]
     pub formats: ::core::option::Option<FormatRange>,
     /// The disk positions of the sender and, as far as it knows them, of the other voters. With these
@@ -363,8 +357,7 @@ pub struct Introduction {
     /// never had.
     #[prost(message, repeated, tag = "8")]
     pub reached: ::prost::alloc::vec::Vec<Reached>,
-    /// Whether the node applies the leader's commits without lagging. Older nodes leave this field
-    /// out.
+    /// Whether the node applies the leader's commits without lagging. Always set.
     #[prost(bool, optional, tag = "20")]
     pub caught_up: ::core::option::Option<bool>,
 }
@@ -399,9 +392,6 @@ pub struct IndexHash {
 pub struct PingResponse {
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// Whether the node has a log or a snapshot already.
-    #[prost(bool, tag = "3")]
-    pub initialized: bool,
     /// Whether the node leads with a quorum, or has just accepted a message from such a leader.
     #[prost(bool, tag = "4")]
     pub has_leader: bool,
@@ -426,8 +416,7 @@ pub struct PingResponse {
     /// Followers that make no progress, if the answering node leads.
     #[prost(uint64, repeated, tag = "11")]
     pub stalled: ::prost::alloc::vec::Vec<u64>,
-    /// True if the node currently has no key that can sign certificates. Nodes of the first release
-    /// never set this field.
+    /// True if the node currently has no key that can sign certificates.
     #[prost(bool, tag = "12")]
     pub cannot_sign: bool,
     /// What the node knows to be wrong with its disk. This is only shown to operators.
@@ -437,13 +426,11 @@ pub struct PingResponse {
     /// operators.
     #[prost(message, repeated, tag = "14")]
     pub tls_certificates: ::prost::alloc::vec::Vec<TlsValidity>,
-    /// How long a flush of the node's log currently takes. By setting this field, a node also signals
-    /// that it accepts entries that the leader has not flushed yet. Older nodes must not get such
-    /// entries: if the leader crashed and lost them, those nodes would conclude that its disk was
-    /// rolled back.
+    /// How long a flush of the node's log currently takes. Always set, also to 0: a leader of 0.2.0
+    /// would otherwise finish its own flush before it sends an entry to this node.
     #[prost(uint64, optional, tag = "15")]
     pub flush_us: ::core::option::Option<u64>,
-    /// The last log id on the node's disk, if there is one. Older nodes leave this field out.
+    /// The last log id on the node's disk, if there is one.
     #[prost(bytes = "bytes", optional, tag = "16")]
     pub last_log_id: ::core::option::Option<::prost::bytes::Bytes>,
     /// The node's usual flush time, which unlike `flush_us` ignores single slow flushes. This is shown
@@ -476,17 +463,16 @@ pub struct PingResponse {
     /// True if the node fails to store or erase a signing key. This is shown to operators.
     #[prost(bool, tag = "25")]
     pub keys_unwritable: bool,
-    /// The periods that rollbacks of the cluster's disks have erased, as far as the node knows. Older
-    /// nodes send none.
+    /// The periods that rollbacks of the cluster's disks have erased, as far as the node knows.
     #[prost(message, repeated, tag = "26")]
     pub lost_periods: ::prost::alloc::vec::Vec<LostPeriod>,
-    /// The node's view of the members' addresses. Older nodes leave it out.
+    /// The node's view of the members' addresses. Always set.
     #[prost(message, optional, tag = "40")]
     pub addresses: ::core::option::Option<AddressNews>,
     /// The free space on the node's disks. This is shown to operators.
     #[prost(message, repeated, tag = "30")]
     pub disks: ::prost::alloc::vec::Vec<DiskSpace>,
-    /// The voters that the node cannot reach. Older nodes leave this field out.
+    /// The voters that the node cannot reach. Always set.
     #[prost(message, optional, tag = "31")]
     pub unreached: ::core::option::Option<Unreached>,
     /// Set if the node's newest scheduled backup is too old. This is shown to operators.
@@ -587,7 +573,7 @@ pub struct NodeAddresses {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Disk {
-    /// No problem is known. Nodes of the first release always send this value.
+    /// No problem is known.
     Unspecified = 0,
     /// The disk has neither a log entry nor a snapshot.
     Empty = 1,
@@ -732,7 +718,7 @@ pub mod peer_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Carries a series of Append calls on one stream. Each is answered before the next is sent, and a
-        /// failure ends the stream. Nodes of the first release lack this method.
+        /// failure ends the stream.
         pub async fn append_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Envelope>,
@@ -804,31 +790,6 @@ pub mod peer_service_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("epochd.raft.v1.PeerService", "SendSnapshot"));
             self.inner.unary(req, path, codec).await
-        }
-        /// Sends a whole snapshot in one call, which is the only way that nodes of the first release know.
-        /// The first message carries the envelope, and the other messages carry the file's bytes.
-        pub async fn install_snapshot(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::SnapshotPart>,
-        ) -> std::result::Result<tonic::Response<super::Reply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SmallBuffers::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/epochd.raft.v1.PeerService/InstallSnapshot",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("epochd.raft.v1.PeerService", "InstallSnapshot"),
-                );
-            self.inner.client_streaming(req, path, codec).await
         }
         /// Fetches the receiver's newest snapshot, if that snapshot reaches the log index in the
         /// envelope's body. The first reply carries an envelope with openraft's metadata, and the other
@@ -906,8 +867,7 @@ pub mod peer_service_client {
                 .insert(GrpcMethod::new("epochd.raft.v1.PeerService", "Ping"));
             self.inner.unary(req, path, codec).await
         }
-        /// Carries a series of Ping calls on one stream, each answered before the next is sent. Older
-        /// nodes lack this method.
+        /// Carries a series of Ping calls on one stream, each answered before the next is sent.
         pub async fn ping_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PingRequest>,
@@ -960,7 +920,7 @@ pub mod peer_service_server {
             + std::marker::Send
             + 'static;
         /// Carries a series of Append calls on one stream. Each is answered before the next is sent, and a
-        /// failure ends the stream. Nodes of the first release lack this method.
+        /// failure ends the stream.
         async fn append_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::Envelope>>,
@@ -982,12 +942,6 @@ pub mod peer_service_server {
             tonic::Response<super::SnapshotProgress>,
             tonic::Status,
         >;
-        /// Sends a whole snapshot in one call, which is the only way that nodes of the first release know.
-        /// The first message carries the envelope, and the other messages carry the file's bytes.
-        async fn install_snapshot(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::SnapshotPart>>,
-        ) -> std::result::Result<tonic::Response<super::Reply>, tonic::Status>;
         /// Server streaming response type for the FetchSnapshot method.
         type FetchSnapshotStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::SnapshotPart, tonic::Status>,
@@ -1025,8 +979,7 @@ pub mod peer_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Carries a series of Ping calls on one stream, each answered before the next is sent. Older
-        /// nodes lack this method.
+        /// Carries a series of Ping calls on one stream, each answered before the next is sent.
         async fn ping_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::PingRequest>>,
@@ -1280,53 +1233,6 @@ pub mod peer_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/epochd.raft.v1.PeerService/InstallSnapshot" => {
-                    #[allow(non_camel_case_types)]
-                    struct InstallSnapshotSvc<T: PeerService>(pub Arc<T>);
-                    impl<
-                        T: PeerService,
-                    > tonic::server::ClientStreamingService<super::SnapshotPart>
-                    for InstallSnapshotSvc<T> {
-                        type Response = super::Reply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::SnapshotPart>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PeerService>::install_snapshot(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InstallSnapshotSvc(inner);
-                        let codec = crate::codec::SmallBuffers::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2014,8 +1920,7 @@ pub mod peer_history_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Signs and copies the history of grants, from format 3 on. Only the peer listener serves this
-    /// service.
+    /// Signs and copies the history of grants. Only the peer listener serves this service.
     #[derive(Debug, Clone)]
     pub struct PeerHistoryServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2177,8 +2082,7 @@ pub mod peer_history_service_server {
             tonic::Status,
         >;
     }
-    /// Signs and copies the history of grants, from format 3 on. Only the peer listener serves this
-    /// service.
+    /// Signs and copies the history of grants. Only the peer listener serves this service.
     #[derive(Debug)]
     pub struct PeerHistoryServiceServer<T> {
         inner: Arc<T>,
@@ -2502,8 +2406,7 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("epochd.raft.v1.LeaseService", "Note"));
             self.inner.unary(req, path, codec).await
         }
-        /// Carries a series of Note calls on one stream, each answered before the next is sent. Older
-        /// nodes lack this method.
+        /// Carries a series of Note calls on one stream, each answered before the next is sent.
         pub async fn note_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::NoteRequest>,
@@ -2529,7 +2432,6 @@ pub mod lease_service_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Sends the next piece of the renewals or lock delays that the receiver has reported as missing.
-        /// Older nodes lack this method.
         pub async fn fill(
             &mut self,
             request: impl tonic::IntoRequest<super::FillRequest>,
@@ -2573,7 +2475,7 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("epochd.raft.v1.LeaseService", "Recall"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the next page of renewals after a Recall. Older nodes lack this method.
+        /// Returns the next page of renewals after a Recall.
         pub async fn recall_more(
             &mut self,
             request: impl tonic::IntoRequest<super::RecallMoreRequest>,
@@ -2622,14 +2524,12 @@ pub mod lease_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Carries a series of Note calls on one stream, each answered before the next is sent. Older
-        /// nodes lack this method.
+        /// Carries a series of Note calls on one stream, each answered before the next is sent.
         async fn note_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::NoteRequest>>,
         ) -> std::result::Result<tonic::Response<Self::NoteStreamStream>, tonic::Status>;
         /// Sends the next piece of the renewals or lock delays that the receiver has reported as missing.
-        /// Older nodes lack this method.
         async fn fill(
             &self,
             request: tonic::Request<super::FillRequest>,
@@ -2639,7 +2539,7 @@ pub mod lease_service_server {
             &self,
             request: tonic::Request<super::RecallRequest>,
         ) -> std::result::Result<tonic::Response<super::RecallResponse>, tonic::Status>;
-        /// Returns the next page of renewals after a Recall. Older nodes lack this method.
+        /// Returns the next page of renewals after a Recall.
         async fn recall_more(
             &self,
             request: tonic::Request<super::RecallMoreRequest>,

@@ -35,7 +35,7 @@ pub struct OpenRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holder_key: ::core::option::Option<::prost::alloc::string::String>,
     /// The name that all attempts of one job share, 1 to 1,024 bytes. Each principal has its own
-    /// tasks. `attempt` must be set too, and the cluster must be at format 4 or later.
+    /// tasks. `attempt` must be set too.
     #[prost(string, optional, tag = "6")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task: ::core::option::Option<::prost::alloc::string::String>,
@@ -131,8 +131,7 @@ pub struct Session {
     pub attempt: ::core::option::Option<u64>,
     /// The grant for the request's `acquire`. If this field is missing, the session is still open, and
     /// you should call Acquire with the same request id and fields. That call waits, gives the reason
-    /// for a refusal, or returns a grant that was made but could not be signed. Below format 4, this
-    /// field is always missing.
+    /// for a refusal, or returns a grant that was made but could not be signed.
     #[prost(message, optional, tag = "9")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grant: ::core::option::Option<Grant>,
@@ -969,8 +968,7 @@ pub struct ListResponse {
     #[prost(string, tag = "3")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub cursor: ::prost::alloc::string::String,
-    /// True if the response lists scopes in their lock delay. An older node ignores the request's
-    /// `delayed`, lists held scopes, and leaves this field out.
+    /// True if the response lists scopes in their lock delay.
     #[prost(bool, optional, tag = "4")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delayed: ::core::option::Option<bool>,
@@ -1046,8 +1044,7 @@ pub struct Event {
     #[serde(alias = "timeMs")]
     #[serde(deserialize_with = "crate::json::number")]
     pub time_ms: u64,
-    /// Why the epoch in `ended` has ended. The values are those of `cause` in HistoryGrant. Absent
-    /// before format 3.
+    /// Why the epoch in `ended` has ended. The values are those of `cause` in HistoryGrant.
     #[prost(string, optional, tag = "9")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: ::core::option::Option<::prost::alloc::string::String>,
@@ -1240,7 +1237,7 @@ pub struct HistoryCheckpointResponse {
     #[serde(alias = "bundleSequence")]
     #[serde(deserialize_with = "crate::json::number")]
     pub bundle_sequence: u64,
-    /// The latest checkpoint that each witness has cosigned. These may be older or newer than
+    /// The latest checkpoint that each witness has cosigned. These may be earlier or later than
     /// `checkpoint`.
     #[prost(string, repeated, tag = "3")]
     #[serde(deserialize_with = "crate::json::nullable")]
@@ -1343,7 +1340,7 @@ pub struct PutRecordRequest {
     pub intent_id: ::core::option::Option<::prost::alloc::string::String>,
     /// The record expires this long after the write: 1 s to 365 days. If the scope is held at that
     /// time, the record expires when that grant ends. Without a ttl, the record stays until it is
-    /// deleted. Needs format 4.
+    /// deleted.
     #[prost(message, optional, tag = "7")]
     #[serde(with = "crate::duration")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -1351,7 +1348,7 @@ pub struct PutRecordRequest {
     /// Orders the grant's puts and deletes. Use a number from 1 to 2^53 - 1 that is higher for each
     /// new write, and the same in a retry. A write whose id is not above the grant's highest changes
     /// nothing: it is a replay, or is refused with REQUEST_ID_TOO_OLD. Without an id, a delayed copy
-    /// of a write can undo later writes. Below format 5, the id is ignored.
+    /// of a write can undo later writes.
     #[prost(uint64, optional, tag = "8")]
     #[serde(alias = "requestId")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -1371,12 +1368,12 @@ pub struct PutRecordResponse {
     #[prost(bool, tag = "2")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub replayed: bool,
-    /// Repeats the request's ttl. An older node ignores the ttl, and leaves this field out.
+    /// Repeats the request's ttl.
     #[prost(message, optional, tag = "3")]
     #[serde(with = "crate::duration")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
-    /// Repeats the request's id if the cluster has ordered the write by it. Absent below format 5.
+    /// Repeats the request's id, if it has one.
     #[prost(uint64, optional, tag = "4")]
     #[serde(alias = "requestId")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -1623,15 +1620,15 @@ pub struct StatusResponse {
     #[serde(alias = "notReady")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_ready: ::core::option::Option<::prost::alloc::string::String>,
-    /// Absent until the responding node has a trust bundle, and from older nodes.
+    /// Absent until the responding node has a trust bundle.
     #[prost(message, optional, tag = "12")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bundle: ::core::option::Option<BundleStatus>,
-    /// The verdict and the findings, which are derived from the other fields. Absent from older nodes.
+    /// The verdict and the findings, which are derived from the other fields.
     #[prost(message, optional, tag = "13")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: ::core::option::Option<Health>,
-    /// The state of the responding node's history of grants. Absent before format 3.
+    /// The state of the responding node's history of grants. Absent until it has begun there.
     #[prost(message, optional, tag = "14")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: ::core::option::Option<HistoryStatus>,
@@ -1665,7 +1662,7 @@ pub struct StatusResponse {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expiring_tokens: ::core::option::Option<ExpiringTokens>,
     /// The principals' limits on remembered tasks that are reached or nearly reached. Only the 8
-    /// fullest are listed. Empty before format 5.
+    /// fullest are listed.
     #[prost(message, repeated, tag = "22")]
     #[serde(alias = "tasksNearLimit")]
     #[serde(deserialize_with = "crate::json::nullable")]
@@ -1761,8 +1758,7 @@ pub struct Health {
     #[prost(message, repeated, tag = "3")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
-    /// How many more voters may stop, whichever they are, without interrupting grants. Absent from
-    /// older nodes.
+    /// How many more voters may stop, whichever they are, without interrupting grants.
     #[prost(uint32, optional, tag = "4")]
     #[serde(alias = "toleratedFailures")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -1855,11 +1851,10 @@ pub struct Node {
     #[serde(deserialize_with = "crate::json::nullable")]
     pub stalled: bool,
     /// The node's state as the responding node sees it. The values are those of `state` in Member.
-    /// Older nodes leave it empty.
     #[prost(string, tag = "8")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub state: ::prost::alloc::string::String,
-    /// The node's TLS certificates, as it last reported them. Older nodes report none.
+    /// The node's TLS certificates, as it last reported them.
     #[prost(message, repeated, tag = "9")]
     #[serde(alias = "tlsCertificates")]
     #[serde(deserialize_with = "crate::json::nullable")]
@@ -1872,13 +1867,13 @@ pub struct Node {
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub round_trip_us: ::core::option::Option<u64>,
     /// How long a flush of the node's log takes, in microseconds. Absent if the responding node has no
-    /// contact with this node, if this node is older, or if it has not measured a flush yet.
+    /// contact with this node, or if it has not measured a flush yet.
     #[prost(uint64, optional, tag = "11")]
     #[serde(alias = "flushUs")]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub flush_us: ::core::option::Option<u64>,
-    /// The version of the node's binary, as the node last reported it. Older nodes report none.
+    /// The version of the node's binary, as the node last reported it.
     #[prost(string, optional, tag = "12")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: ::core::option::Option<::prost::alloc::string::String>,
@@ -1916,8 +1911,7 @@ pub struct Node {
     #[serde(alias = "recordedAddresses")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recorded_addresses: ::core::option::Option<::prost::alloc::string::String>,
-    /// The free space on the node's disks. Empty if the responding node has no contact with it, and
-    /// for older nodes.
+    /// The free space on the node's disks. Empty if the responding node has no contact with it.
     #[prost(message, repeated, tag = "20")]
     #[serde(deserialize_with = "crate::json::nullable")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -1927,7 +1921,7 @@ pub struct Node {
     #[serde(alias = "keyTooNew")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_too_new: ::core::option::Option<bool>,
-    /// The voters that do not answer this node, although both sides are up. Empty for older nodes.
+    /// The voters that do not answer this node, although both sides are up.
     #[prost(uint64, repeated, tag = "22")]
     #[serde(alias = "cannotReach")]
     #[serde(deserialize_with = "crate::json::nullable")]
@@ -2056,8 +2050,7 @@ pub struct MembersResponse {
     #[prost(uint64, tag = "2")]
     #[serde(deserialize_with = "crate::json::number")]
     pub last: u64,
-    /// The peer CAs that the leader trusts, each a certificate in PEM. Empty if the leader is of an
-    /// older version. Over gRPC only.
+    /// The peer CAs that the leader trusts, each a certificate in PEM. Over gRPC only.
     #[prost(string, repeated, tag = "3")]
     #[serde(alias = "peerCas")]
     #[serde(deserialize_with = "crate::json::nullable")]
@@ -2098,7 +2091,7 @@ pub struct Member {
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub matched: ::core::option::Option<u64>,
     /// Identifies the node's last known process, and so changes at each restart. Absent if the leader
-    /// has had no contact with the node, or the leader is of an older version.
+    /// has had no contact with the node.
     #[prost(string, optional, tag = "8")]
     pub process: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -2281,8 +2274,7 @@ pub struct ProveQuorumResponse {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeysRequest {
     /// If true, the node refuses the call unless it has everything that the cluster has acknowledged.
-    /// If false, the node answers from its own state, even without a leader. Older nodes ignore this
-    /// field.
+    /// If false, the node answers from its own state, even without a leader.
     #[prost(bool, tag = "1")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub current: bool,
@@ -2507,7 +2499,7 @@ pub struct Principal {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub record_bytes: ::core::option::Option<u64>,
-    /// The number of the principal's retried tasks, if it has any. Absent before format 5.
+    /// The number of the principal's retried tasks, if it has any.
     #[prost(uint32, optional, tag = "6")]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::json::optional_number")]
@@ -2553,14 +2545,14 @@ pub struct Limits {
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub requests_per_second: ::core::option::Option<u32>,
     /// The limit on the total size of the principal's records. If it is absent, the limit is half of
-    /// the space that other principals are not using. Needs format 4.
+    /// the space that other principals are not using.
     #[prost(uint64, optional, tag = "5")]
     #[serde(alias = "recordBytes")]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub record_bytes: ::core::option::Option<u64>,
     /// The limit on the principal's retried tasks, running or remembered. If it is absent, the limit
-    /// is half of the room that other principals are not using. Needs format 5.
+    /// is half of the room that other principals are not using.
     #[prost(uint32, optional, tag = "6")]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::json::optional_number")]
@@ -2632,8 +2624,7 @@ pub struct SetLimitsRequest {
 #[serde(default, deny_unknown_fields)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetLimitsResponse {
-    /// Repeats the request's limit on records. An older node ignores that limit, and leaves this field
-    /// out.
+    /// Repeats the request's limit on records.
     #[prost(uint64, optional, tag = "1")]
     #[serde(alias = "recordBytes")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -5987,8 +5978,7 @@ pub mod history_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// The history of grants: a Merkle log that every node keeps. The cluster must be at format 3 or
-    /// later.
+    /// The history of grants: a Merkle log that every node keeps.
     #[derive(Debug, Clone)]
     pub struct HistoryServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6193,8 +6183,7 @@ pub mod history_service_server {
             tonic::Status,
         >;
     }
-    /// The history of grants: a Merkle log that every node keeps. The cluster must be at format 3 or
-    /// later.
+    /// The history of grants: a Merkle log that every node keeps.
     #[derive(Debug)]
     pub struct HistoryServiceServer<T> {
         inner: Arc<T>,
@@ -7131,7 +7120,7 @@ pub mod quorum_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Lets a verifier find out whether the cluster that it has pinned still runs. Older nodes do not
+    /// Lets a verifier find out whether the cluster that it has pinned still runs. Nodes of 0.2.0 do not
     /// have this service.
     #[derive(Debug, Clone)]
     pub struct QuorumServiceClient<T> {
@@ -7265,7 +7254,7 @@ pub mod quorum_service_server {
             tonic::Status,
         >;
     }
-    /// Lets a verifier find out whether the cluster that it has pinned still runs. Older nodes do not
+    /// Lets a verifier find out whether the cluster that it has pinned still runs. Nodes of 0.2.0 do not
     /// have this service.
     #[derive(Debug)]
     pub struct QuorumServiceServer<T> {
@@ -8221,7 +8210,7 @@ pub mod identity_service_client {
             self
         }
         /// Adds a rule, or replaces the rule with the same name. If the issuer is new and no keys are
-        /// given, the leader first fetches the issuer's keys. Needs format 3.
+        /// given, the leader first fetches the issuer's keys.
         pub async fn put_rule(
             &mut self,
             request: impl tonic::IntoRequest<super::PutIdentityRuleRequest>,
@@ -8336,7 +8325,7 @@ pub mod identity_service_server {
     #[async_trait]
     pub trait IdentityService: std::marker::Send + std::marker::Sync + 'static {
         /// Adds a rule, or replaces the rule with the same name. If the issuer is new and no keys are
-        /// given, the leader first fetches the issuer's keys. Needs format 3.
+        /// given, the leader first fetches the issuer's keys.
         async fn put_rule(
             &self,
             request: tonic::Request<super::PutIdentityRuleRequest>,
@@ -9603,7 +9592,7 @@ pub mod member_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Changes members' addresses. Older nodes do not have this service.
+    /// Changes members' addresses.
     #[derive(Debug, Clone)]
     pub struct MemberServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -9736,7 +9725,7 @@ pub mod member_service_server {
             tonic::Status,
         >;
     }
-    /// Changes members' addresses. Older nodes do not have this service.
+    /// Changes members' addresses.
     #[derive(Debug)]
     pub struct MemberServiceServer<T> {
         inner: Arc<T>,
