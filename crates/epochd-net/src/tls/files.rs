@@ -85,7 +85,7 @@ impl TlsFiles {
     ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
         let chain = certificates(&self.cert)?;
         // Drop the parser's error, which could reveal parts of the key.
-        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
+        let key = PrivateKeyDer::from_pem_slice(read_text(&self.key)?.as_bytes())
             .map_err(|_not_a_key| TlsError::NoKey(self.key.clone()))?;
         Ok((chain, key))
     }

@@ -8,7 +8,7 @@ use epochd_consensus::Addresses;
 use epochd_enrolment::{Authority, HostName, TlsKey};
 
 use super::files::{self, CLIENT_FILES, PEER_FILES, install, write_private};
-use super::{PeerName, PeerTrust};
+use super::{PeerName, PeerTrust, peer};
 
 // These files are written beside the nodes' folders.
 const PEER_CA_FILE: &str = PEER_FILES[2];

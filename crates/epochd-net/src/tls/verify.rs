@@ -240,10 +240,8 @@ pub(super) fn would_be_accepted(
     name: PeerName,
     chain: &[CertificateDer<'_>],
     others: &PeerVerifier,
-) -> Result<(), rustls::Error> {
-    let (end_entity, intermediates) = chain
-        .split_first()
-        .ok_or(rustls::Error::NoCertificatesPresented)?;
+) -> Result<(), Error> {
+    let (end_entity, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let wanted = ServerName::try_from(dial_name(name.node))
         .map_err(|_not_a_name| CertificateError::NotValidForName)?;
     others
