@@ -128,8 +128,8 @@ impl BackupFolder {
     /// Returns any I/O error from the disk.
     pub fn prune(&self, keep: usize, now_s: u64) -> io::Result<()> {
         let times = self.times(now_s)?;
-        let mut older = times.iter().rev().skip(keep);
-        older.try_for_each(|time_s| self.remove(&self.path.join(self.name(*time_s))))
+        let mut earlier = times.iter().rev().skip(keep);
+        earlier.try_for_each(|time_s| self.remove(&self.path.join(self.name(*time_s))))
     }
 
     fn write(

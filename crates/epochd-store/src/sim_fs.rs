@@ -45,7 +45,7 @@ use crate::fs::{File, FileSystem, FolderHold};
 /// A function that runs instead of [`File::sync_data`].
 type SyncHook = dyn Fn(Arc<dyn File>) -> io::Result<()> + Send + Sync;
 
-/// The simulated file system. Clones share one disk. After a restart, older handles fail every call.
+/// The simulated file system. Clones share one disk. After a restart, earlier handles fail every call.
 #[derive(Clone)]
 pub struct SimFs {
     disk: Arc<Mutex<SimDisk>>,

@@ -6,8 +6,8 @@
 //! - A file has its final name only once all of it is on the disk.
 //! - A file is either read back exactly as it was written, or refused with an error that names it.
 //!   The state that is read back has the hash of the state that was written.
-//! - Two intact files are kept, and [`Snapshots::purgeable`] is never above the older one's index:
-//!   if the newer one is damaged, the older one and the log still yield the state.
+//! - Two intact files are kept, and [`Snapshots::purgeable`] is never above the earlier one's index:
+//!   if the newer one is damaged, the earlier one and the log still yield the state.
 //! - Rows are streamed: neither writing nor reading holds an encoded snapshot in memory. Writing
 //!   syncs a MiB at a time, and lets the caller pause in between.
 //!

@@ -18,7 +18,7 @@
 //! - A finished save survives a power failure. A power failure during a save may cost the whole
 //!   state cache, because sled reuses space that it has not synced yet.
 //! - Saves on top of a damaged file may be lost: sled can mistake damage for the end of the file,
-//!   and find the old tail again later. An older saved state is then loaded, or none. The next
+//!   and find the old tail again later. An earlier saved state is then loaded, or none. The next
 //!   chain is not affected, because each chain gets a new table.
 //!
 //! # Chains

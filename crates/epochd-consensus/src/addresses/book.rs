@@ -76,7 +76,7 @@ impl AddressBook {
         self.moved(node).or(self.recorded(node))
     }
 
-    /// Updates the book from a committed membership. The membership may be older than the records,
+    /// Updates the book from a committed membership. The membership may be earlier than the records,
     /// as it is during a replay.
     pub(super) fn on_committed(&mut self, roster: &Roster, me: NodeId) {
         self.introduce(&roster.nodes);

@@ -32,7 +32,7 @@
 //! # Payloads
 //!
 //! A segment's first frame, and no other, is its head: segment number (8), index of the next entry
-//! (8), then the current vote, purge and committed records, where there are any. So older segments
+//! (8), then the current vote, purge and committed records, where there are any. So earlier segments
 //! are needed only for their unpurged entries. Records follow each other without padding:
 //!
 //! | tag (1) | record | fields |

@@ -30,7 +30,7 @@ pub(super) enum LogRecord {
     Committed(Bytes),
 }
 
-/// The content of a segment's first frame. It restates the log's current state, so that older
+/// The content of a segment's first frame. It restates the log's current state, so that earlier
 /// segments can be removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHead {

@@ -109,7 +109,7 @@ fn the_newer_of_state_cache_and_snapshot_is_loaded() {
     let (store, mut found) = StoreFixture::new();
     store.snapshot(&found, 10);
     store.state_cache(&mut found, 30);
-    // The state cache is based on the older snapshot, and newer than both.
+    // The state cache is based on the earlier snapshot, and newer than both.
     store.snapshot(&found, 20);
     let mut found = store.restart(found, StateSource::Checkpoint, 30);
     // If the snapshot and the state cache have the same index, recovery uses the snapshot, because

@@ -22,7 +22,7 @@ pub enum WriteSnapshotError {
     /// The received bytes are not an intact snapshot.
     #[error("the received snapshot is incomplete or damaged; it must be sent again")]
     Received(#[source] DamageKind),
-    /// The snapshot was written, but the older ones could not be cleaned up.
+    /// The snapshot was written, but the earlier ones could not be cleaned up.
     #[error(transparent)]
     Folder(#[from] FolderError),
     /// The disk reported an error.

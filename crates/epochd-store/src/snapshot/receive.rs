@@ -79,12 +79,12 @@ impl Incoming {
     }
 
     /// Checks all received bytes, checks with `announced` that this is the expected snapshot,
-    /// stores it under its final name, and removes older ones. The state is built before the file
+    /// stores it under its final name, and removes earlier ones. The state is built before the file
     /// is stored, so the node never keeps a file that it could not load at its next start.
     ///
     /// # Errors
     /// Fails if the snapshot is damaged or not the announced one, or on an I/O error while writing;
-    /// no file is left behind then. Also fails if the older snapshots cannot be removed.
+    /// no file is left behind then. Also fails if the earlier snapshots cannot be removed.
     pub fn finish(
         self,
         announced: impl FnOnce(&SnapshotMeta, &State) -> bool,

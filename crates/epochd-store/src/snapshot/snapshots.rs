@@ -14,7 +14,7 @@ use super::{SnapshotFile, SnapshotMeta, folder};
 use crate::fs::FileSystem;
 
 /// How many snapshots are kept. With two, damage to one snapshot loses nothing. The log is purged
-/// only below the older snapshot.
+/// only below the earlier snapshot.
 pub const KEPT: usize = 2;
 
 /// A node's folder of snapshots. Clones share their state. Writing, receiving and opening are
@@ -43,8 +43,8 @@ struct IntactFiles {
 
 impl IntactFiles {
     fn update(&mut self, whole: Vec<SnapshotFile>) {
-        if let Some(older) = whole.get(KEPT - 1) {
-            self.purgeable = self.purgeable.max(Some(older.meta.index));
+        if let Some(earlier) = whole.get(KEPT - 1) {
+            self.purgeable = self.purgeable.max(Some(earlier.meta.index));
         }
         self.whole = whole;
     }
@@ -109,11 +109,11 @@ impl Snapshots {
         self.kept().purgeable
     }
 
-    /// Writes a snapshot as [`write()`] does, and removes older ones. If a newer one was received
+    /// Writes a snapshot as [`write()`] does, and removes earlier ones. If a newer one was received
     /// meanwhile, that one stays the newest, and the snapshot just written may be removed at once.
     ///
     /// # Errors
-    /// Fails like [`write()`], or if the older snapshots cannot be removed.
+    /// Fails like [`write()`], or if the earlier snapshots cannot be removed.
     pub fn write(
         &self,
         state: &State,

@@ -16,7 +16,7 @@ use crate::{SimFs, SplitMix};
 /// A planted bug, which proves that the checks work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StorageBug {
-    /// The log is purged up to the newer snapshot instead of the older.
+    /// The log is purged up to the newer snapshot instead of the earlier.
     PurgeToNewest,
     /// A save that extends a chain does not advance the position in its head.
     StaleHead,
@@ -34,7 +34,7 @@ pub(super) enum ExtraDamage {
     StateCache,
     /// The newest snapshot is damaged, and the state cache is often lost too. In this mode the node
     /// never installs a peer's snapshot, because its log would then begin at that snapshot, and it
-    /// would have no older state to fall back on.
+    /// would have no earlier state to fall back on.
     NewestSnapshot,
 }
 

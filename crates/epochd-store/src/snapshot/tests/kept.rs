@@ -41,7 +41,7 @@ fn a_folder_without_snapshots_has_none() {
 fn opening_finds_the_newest_whole_file_and_names_the_damaged_ones() {
     let folder = tempfile::tempdir().unwrap();
     let state = random_state(4, 300);
-    let older = write_to(folder.path(), &state, 9);
+    let earlier = write_to(folder.path(), &state, 9);
     let newer = write_to(folder.path(), &state, 10);
     std::fs::write(folder.path().join("snapshot-temp-0.tmp"), "left over").unwrap();
     let snapshots = open(folder.path());
@@ -51,7 +51,7 @@ fn opening_finds_the_newest_whole_file_and_names_the_damaged_ones() {
 
     spoil(folder.path(), 10);
     let snapshots = open(folder.path());
-    assert_eq!(snapshots.newest().as_ref(), Some(&older));
+    assert_eq!(snapshots.newest().as_ref(), Some(&earlier));
     assert_eq!(snapshots.purgeable(), None);
     assert_eq!(snapshots.damaged()[0].path, newer.path);
 
