@@ -15,14 +15,18 @@ pub(crate) mod file;
 mod news;
 
 use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
 
 use epoch_core::NodeId;
+use epoch_proto::raft::AddressNews;
 use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
+use self::news::News;
 use crate::peers::network::{Traffic, connect};
 use crate::timing::{SEARCH_INTERVAL, SEARCH_WITHIN};
 use crate::{Addresses, ConnectTries, Consensus, clock};
@@ -149,5 +153,42 @@ impl Consensus {
         };
         self.record_address_news(peer, answer.get_ref().addresses.as_ref());
         true
+    }
+
+    pub(crate) fn address_news_for(&self, peer: NodeId) -> AddressNews {
+        self.peers.directory.lock().news_for(peer).into_message()
+    }
+
+    /// Records the address news in a peer's ping. A lost peer is ignored, because its records may
+    /// come from a log that the cluster does not have.
+    pub(crate) fn record_address_news(&self, peer: NodeId, message: Option<&AddressNews>) {
+        if let Some(message) = message.filter(|_| !self.is_lost(peer)) {
+            self.peers.directory.lock().on_news(peer, News::of(message));
+        }
+    }
+
+    /// Writes the address book, if it has changed.
+    pub(crate) async fn store_addresses(&self) {
+        let mut file = Arc::clone(&self.address_file).lock_owned().await;
+        if !file.update(&self.peers.directory.lock().book) {
+            return;
+        }
+        let path = file.path.clone();
+        // The lock moves into the write, so it stays held even if this task is cancelled.
+        let written = crate::os::flushing(move || file.write()).await;
+        if let Err(error) = written.unwrap_or_else(|error| Err(io::Error::other(error))) {
+            // Stop the process: the log is on the same disk, so it cannot be trusted either.
+            let path = path.display();
+            self.host
+                .stop(&format!("{path} cannot be written: {error}"));
+        }
+    }
+
+    /// Writes the address book whenever it has changed. Never returns.
+    pub(crate) async fn keep_addresses_stored(&self) {
+        loop {
+            clock::next_tick(SEARCH_INTERVAL).await;
+            self.store_addresses().await;
+        }
     }
 }

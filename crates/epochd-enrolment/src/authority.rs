@@ -10,63 +10,21 @@ use rcgen::{
     KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
 
-use crate::secrets::{NoRandomness, random};
-use crate::{Certificate, HostName};
+use crate::certificate::PROVISIONAL_SUBJECT;
+use crate::secrets::random;
+use crate::{Certificate, HostName, IssueError, TlsKey};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const AUTHORITY_DAYS: u32 = 20 * 365;
 /// How long a certificate lasts, unless a job renews it.
 pub const CERTIFICATE_DAYS: u32 = 10 * 365;
-/// The subject of a provisional certificate. Clients show it when they refuse the certificate, so
-/// it names the next step.
-pub(crate) const PROVISIONAL_SUBJECT: &str = "epochd node that waits for epochctl cluster form";
-
-/// Why a key or a certificate cannot be read or made.
-#[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "each message says what its variant means")]
-pub enum IssueError {
-    #[error("there is no certificate in PEM (BEGIN CERTIFICATE), or a damaged one")]
-    NoCertificate,
-    #[error("the certificate and the key do not belong together")]
-    OtherKey,
-    #[error("{0:?} is no host name or IP address: write it without a scheme and a port")]
-    HostName(String),
-    #[error(transparent)]
-    Encoding(#[from] rcgen::Error),
-    #[error(transparent)]
-    Randomness(#[from] NoRandomness),
-}
 
 /// The name in a node's certificate for its peers.
 pub fn peer_uri(cluster_id: ClusterId, node: NodeId) -> String {
     format!("epochd://{cluster_id}/node/{node}")
 }
 
-/// A private key.
-#[derive(Debug)]
-pub struct TlsKey(pub(crate) KeyPair);
-
 impl TlsKey {
-    /// A new key, on the curve P-256.
-    pub fn generate() -> Result<Self, IssueError> {
-        Ok(Self(KeyPair::generate()?))
-    }
-
-    /// Reads an unencrypted key.
-    pub fn parse(pem: &str) -> Result<Self, IssueError> {
-        Ok(Self(KeyPair::from_pem(pem)?))
-    }
-
-    /// The private key.
-    pub fn private(&self) -> String {
-        self.0.serialize_pem()
-    }
-
-    /// The public key.
-    pub fn public(&self) -> String {
-        self.0.public_key_pem()
-    }
-
     /// Returns a self-signed CA certificate for this key.
     pub fn as_authority(&self, name: &str) -> Result<String, IssueError> {
         let mut params = params(name, AUTHORITY_DAYS)?;

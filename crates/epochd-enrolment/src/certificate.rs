@@ -9,8 +9,11 @@ use rcgen::PublicKeyData as _;
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
-use crate::authority::PROVISIONAL_SUBJECT;
 use crate::{IssueError, TlsKey};
+
+/// The subject of a provisional certificate. Clients show it when they refuse the certificate, so
+/// it names the next step.
+pub(crate) const PROVISIONAL_SUBJECT: &str = "epochd node that waits for epochctl cluster form";
 
 /// The longest host name, as in DNS.
 const NAME_BYTES_MAX: usize = 253;

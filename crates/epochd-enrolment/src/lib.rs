@@ -10,7 +10,7 @@
 //! | --- | --- |
 //! | `ticket.rs` | The command's secret, the nodes' ticket, and how each side proves its messages. |
 //! | `messages.rs` | The requests and answers. |
-//! | `authority.rs`, `certificate.rs` | Issuing TLS certificates; reading one. |
+//! | `key.rs`, `authority.rs`, `certificate.rs` | A private TLS key; issuing certificates; reading one. |
 //! | `bundle_times.rs` | The flags for the times in a first trust bundle. |
 //! | `secrets.rs` | Random bytes, and bearer tokens. |
 //! | `git_ignore.rs` | The `.gitignore` of a folder with keys. |
@@ -21,13 +21,15 @@ mod authority;
 mod bundle_times;
 mod certificate;
 pub mod git_ignore;
+mod key;
 pub mod messages;
 pub mod secrets;
 mod ticket;
 
-pub use self::authority::{Authority, CERTIFICATE_DAYS, IssueError, TlsKey, peer_uri};
+pub use self::authority::{Authority, CERTIFICATE_DAYS, peer_uri};
 pub use self::bundle_times::{BundleTimes, BundleTimesError};
 pub use self::certificate::{Certificate, HostName, host_of};
+pub use self::key::{IssueError, TlsKey};
 pub use self::ticket::{FormingSecret, MessageError, Ticket, TicketError};
 
 /// The most voters that a cluster can start with.

@@ -19,8 +19,7 @@ use super::book::{AddressBook, Roster};
 use super::directory::SharedDirectory;
 use crate::storage::json_file::{self, JsonFileError};
 use crate::storage::snapshots::applied_of;
-use crate::timing::SEARCH_INTERVAL;
-use crate::{Addresses, Bootstrap, Consensus, WireError, clock};
+use crate::{Addresses, Bootstrap, WireError};
 
 const FILE_NAME: &str = "addresses.json";
 const FORMAT: u32 = 1;
@@ -75,7 +74,7 @@ pub fn fuzz_address_file(input: &[u8]) -> bool {
 #[derive(Debug, Clone)]
 pub(crate) struct AddressFile {
     fs: Arc<dyn FileSystem>,
-    path: PathBuf,
+    pub(super) path: PathBuf,
     contents: Contents,
 }
 
@@ -109,41 +108,19 @@ impl AddressFile {
         SharedDirectory::new(me, self.contents.book.clone())
     }
 
+    /// Takes `book` as the contents to write. Returns whether they have changed.
+    pub(super) fn update(&mut self, book: &AddressBook) -> bool {
+        let has_changed = *book != self.contents.book;
+        if has_changed {
+            self.contents.book = book.clone();
+        }
+        has_changed
+    }
+
     /// Writes the file durably. This call blocks.
-    fn write(&self) -> io::Result<()> {
+    pub(super) fn write(&self) -> io::Result<()> {
         let json = serde_json::to_string_pretty(&self.contents)?;
         write_sealed(&*self.fs, &self.path, &json)
-    }
-}
-
-impl Consensus {
-    /// Writes the address book, if it has changed.
-    pub(crate) async fn store_addresses(&self) {
-        let mut file = Arc::clone(&self.address_file).lock_owned().await;
-        {
-            let directory = self.peers.directory.lock();
-            if directory.book == file.contents.book {
-                return;
-            }
-            file.contents.book = directory.book.clone();
-        }
-        let path = file.path.clone();
-        // The lock moves into the write, so it stays held even if this task is cancelled.
-        let written = crate::os::flushing(move || file.write()).await;
-        if let Err(error) = written.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            // Stop the process: the log is on the same disk, so it cannot be trusted either.
-            let path = path.display();
-            self.host
-                .stop(&format!("{path} cannot be written: {error}"));
-        }
-    }
-
-    /// Writes the address book whenever it has changed. Never returns.
-    pub(crate) async fn keep_addresses_stored(&self) {
-        loop {
-            clock::next_tick(SEARCH_INTERVAL).await;
-            self.store_addresses().await;
-        }
     }
 }
 

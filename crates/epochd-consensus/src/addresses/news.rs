@@ -7,7 +7,7 @@ use epoch_core::NodeId;
 use epoch_proto::raft::{AddressNews, AddressRecord, NodeAddresses};
 
 use super::book::Record;
-use crate::{Addresses, Consensus};
+use crate::Addresses;
 
 /// The parsed form of [`AddressNews`], with the same fields.
 #[derive(Debug)]
@@ -56,20 +56,6 @@ impl News {
             moved_after: self.moved_after,
             reached_you_at: self.reached_you_at,
             records: self.records.into_iter().map(record).collect(),
-        }
-    }
-}
-
-impl Consensus {
-    pub(crate) fn address_news_for(&self, peer: NodeId) -> AddressNews {
-        self.peers.directory.lock().news_for(peer).into_message()
-    }
-
-    /// Records the address news in a peer's ping. A lost peer is ignored, because its records may
-    /// come from a log that the cluster does not have.
-    pub(crate) fn record_address_news(&self, peer: NodeId, message: Option<&AddressNews>) {
-        if let Some(message) = message.filter(|_| !self.is_lost(peer)) {
-            self.peers.directory.lock().on_news(peer, News::of(message));
         }
     }
 }
