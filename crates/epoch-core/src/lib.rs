@@ -86,7 +86,7 @@
 //!
 //! | Subject | Files |
 //! | --- | --- |
-//! | The fencing decision | `decide.rs` admits, replays or refuses a write; the PostgreSQL guard repeats it in SQL. It compares a fence (`fence.rs`) and an intent (`intent.rs`). `fence_text.rs` applies the same rule to a fence that is stored as one text. `refusal.rs` has the refusals, and `barrier.rs` barriers and their receipts. |
+//! | The fencing decision | `decide.rs` admits, replays or refuses a write; the PostgreSQL guard repeats it in SQL. It compares a fence (`fence.rs`) and an intent (`intent.rs`). `fence_text.rs` applies the same rule to a fence that is stored as one text. `refusal.rs` has the refusals, and `barrier.rs` the receipt of a barrier. |
 //! | Certificates | `claims.rs` and `validity.rs` have the claims. `verify.rs` checks the signatures, `verify/claims.rs` the claims, and `verify/error.rs` lists what can fail. The result is in `certificate.rs`. `cached_verifier.rs` remembers results. |
 //! | Trust | `pin.rs` is a resource's trust anchor, and `pins.rs` a list of them. `bundle.rs` is a trust bundle, `signed_bundle.rs` says who must sign it, and `trust.rs` how a verifier adopts it; `trust_error.rs` has their errors. `trust/stored.rs` keeps trust across restarts. |
 //! | Other signed texts | Operators' statements (`statement.rs`), nodes' offers of new keys (`key_offer.rs`), and their proofs of a quorum (`quorum_proof.rs`). |
@@ -164,7 +164,7 @@ mod mutation;
 #[cfg(test)]
 mod testing;
 
-pub use barrier::{Barrier, BarrierError, Receipt};
+pub use barrier::Receipt;
 pub use bundle::{
     BUNDLE_AGE_S, BUNDLE_BYTES_MAX, BUNDLE_LIFETIME_S, Bundle, BundleError, BundleKey, BundleRank,
     BundleTerms,
@@ -223,8 +223,8 @@ pub use self::{
     name::{HOLDER_BYTES_MAX, Principal, SCOPE_BYTES_MAX},
     statement::{MAX_FUTURE_S_MAX, Statement, StatementKind},
     text::{
-        EncodingError, NotText, decode_text, decode_text_lossy, error_chain, looks_secret,
-        path_unless_secret, to_utf8, trimmed, without_bom,
+        NotText, decode_text, decode_text_lossy, error_chain, looks_secret, path_unless_secret,
+        trimmed,
     },
     trust::TRUST_BYTES_MAX,
 };

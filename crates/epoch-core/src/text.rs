@@ -5,12 +5,6 @@ use std::error::Error;
 use std::fmt::{self, Write as _};
 use std::path::Path;
 
-/// `bytes` without the UTF-8 byte-order mark that some editors put first.
-#[must_use]
-pub fn without_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
-}
-
 /// Reads `bytes` as UTF-8, or as UTF-16 if they begin with its byte-order mark, as the files of
 /// Windows PowerShell do. The result has no byte-order mark.
 ///
@@ -34,32 +28,6 @@ pub fn decode_text_lossy(bytes: &[u8]) -> Cow<'_, str> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it is not valid {0} text; save it as UTF-8")]
 pub struct NotText(&'static str);
-
-/// Why a text file cannot be converted to UTF-8.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is {0} text; save it as UTF-8")]
-pub struct EncodingError(&'static str);
-
-/// Converts the content of a text file to UTF-8, and removes a byte-order mark. Windows PowerShell
-/// writes UTF-16, which is recognised by its byte-order mark, or by its first two characters being
-/// ASCII. Any other bytes are returned unchecked.
-///
-/// # Errors
-/// The file is UTF-32, or damaged UTF-16.
-pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, EncodingError> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(EncodingError("UTF-32")),
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => u16::from_be_bytes,
-        _ => return Ok(Cow::Borrowed(without_bom(bytes))),
-    };
-    let (pairs, rest) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    match text {
-        Ok(text) if rest.is_empty() => Ok(Cow::Owned(without_bom(text.as_bytes()).to_vec())),
-        Ok(_) | Err(_) => Err(EncodingError("damaged UTF-16")),
-    }
-}
 
 /// Removes the byte-order mark and surrounding white space from a one-line value that was read from
 /// a file or pasted.
