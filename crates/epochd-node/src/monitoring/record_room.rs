@@ -18,6 +18,10 @@ struct RecordRoom<'a> {
     of: &'static str,
     principal: Option<&'a Principal>,
     usage: RecordUsage,
+    /// The part of the usage that intents take outside their records' rows. A new record has none.
+    intent_bytes: usize,
+    /// The part of the usage that new writes can displace, at most.
+    deleted_bytes: usize,
     bytes_max: usize,
 }
 
@@ -26,10 +30,21 @@ impl RecordRoom<'_> {
     /// size fits, because a small limit refuses writes well before its last byte is used.
     fn percent_full(&self) -> usize {
         let RecordUsage { bytes, rows, .. } = self.usage;
-        match bytes + bytes / rows.max(1) > self.bytes_max {
+        let average = (bytes - self.intent_bytes) / rows.max(1);
+        match bytes + average > self.bytes_max {
             true => 100,
             false => bytes.saturating_mul(100) / self.bytes_max.max(1),
         }
+    }
+}
+
+/// The room that an owner's deleted records take. The size of their intents is not known, so all of
+/// the owner's intents count while any of them belongs to a deleted record.
+fn deleted_bytes(state: &State, owner: &Option<Principal>) -> usize {
+    let rows = state.record_usage(owner).deleted_bytes;
+    match state.has_deleted_intents(owner) {
+        true => rows + state.older_intent_bytes(owner),
+        false => rows,
     }
 }
 
@@ -38,6 +53,14 @@ fn rooms(state: &State) -> impl Iterator<Item = RecordRoom<'_>> {
         of: "cluster",
         principal: None,
         usage: state.total_record_usage(),
+        intent_bytes: state
+            .record_owners()
+            .map(|owner| state.older_intent_bytes(owner))
+            .sum(),
+        deleted_bytes: state
+            .record_owners()
+            .map(|owner| deleted_bytes(state, owner))
+            .sum(),
         bytes_max: record_bytes_max(state.format()),
     };
     // Ignore records without an owner once the cluster has permissions, because nobody can add to
@@ -50,6 +73,8 @@ fn rooms(state: &State) -> impl Iterator<Item = RecordRoom<'_>> {
             of: owner.as_ref().map_or("anonymous", |_| "principal"),
             principal: owner.as_ref(),
             usage: state.record_usage(owner),
+            intent_bytes: state.older_intent_bytes(owner),
+            deleted_bytes: deleted_bytes(state, owner),
             bytes_max: state.record_limit(owner),
         });
     std::iter::once(cluster).chain(owners)
@@ -72,8 +97,33 @@ pub(super) fn near_limit(state: &State, caller: Option<&Principal>) -> Vec<v1::R
         of: room.of.to_owned(),
         principal: room.principal.filter(may_see).map(Principal::to_string),
         bytes: room.usage.bytes as u64,
-        deleted_bytes: room.usage.deleted_bytes as u64,
+        deleted_bytes: room.deleted_bytes as u64,
         bytes_max: room.bytes_max as u64,
     };
     near.iter().take(REPORTED_MAX).map(message).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_records_many_intents_do_not_count_as_the_size_of_the_next_record() {
+        let percent_full = |intent_bytes| {
+            let room = RecordRoom {
+                of: "cluster",
+                principal: None,
+                usage: RecordUsage {
+                    rows: 1,
+                    bytes: 600,
+                    deleted_bytes: 0,
+                },
+                intent_bytes,
+                deleted_bytes: 0,
+                bytes_max: 1_000,
+            };
+            room.percent_full()
+        };
+        assert_eq!((percent_full(500), percent_full(0)), (60, 100));
+    }
 }

@@ -78,8 +78,14 @@ impl State {
     #[must_use]
     pub fn record_usage(&self, owner: &Option<Principal>) -> RecordUsage {
         let mut usage = self.rows.records.index.usage_of(owner);
-        usage.bytes += self.rows.older_intents.index.bytes_of(owner);
+        usage.bytes += self.older_intent_bytes(owner);
         usage
+    }
+
+    /// The part of an owner's usage that intents take which have left their record's row.
+    #[must_use]
+    pub fn older_intent_bytes(&self, owner: &Option<Principal>) -> usize {
+        self.rows.older_intents.index.bytes_of(owner)
     }
 
     /// The owners that have records.
@@ -177,8 +183,9 @@ impl State {
     }
 
     /// Whether a part of an owner's usage may be the older intents of deleted records. Their size is
-    /// not known. But until they are gone, [`Self::make_room`] frees more than each write adds.
-    fn has_deleted_intents(&self, owner: &Option<Principal>) -> bool {
+    /// not known. But until they are gone, each write frees more than it adds.
+    #[must_use]
+    pub fn has_deleted_intents(&self, owner: &Option<Principal>) -> bool {
         let deleted = &self.rows.records.index.deleted_with_older;
         let first = deleted.iter_from(|(of, _)| of >= owner).next();
         first.is_some_and(|(of, _)| of == owner)
