@@ -160,7 +160,9 @@ impl Fetcher {
             .is_some_and(|rank| rivals.record(rank, &after, now_s()));
         let is_in_doubt = is_rivalled || (was_cut_off && !rivals.are_outdated(&before, &after));
         let is_astray = was_astray && self.is_client_astray(&after);
-        let has_quorum = (is_in_doubt || is_astray)
+        // Most endpoints may lead nowhere, as the default ones do for a cluster of one node.
+        let is_unconfirmed = turn.is_behind && !offers.has_majority;
+        let has_quorum = (is_in_doubt || is_astray || is_unconfirmed)
             && offers.has_valid_chain
             && self.has_quorum(&nodes, &after).await;
         if has_quorum

@@ -1,7 +1,7 @@
 //! Decides when the trust bundles are fetched, and whether callers must wait for that.
 //!
 //! Invariant: after the start or a freeze, the trust may be of any age. The follower is then
-//! *behind* until a majority answers a fetch that began afterwards, or until the cluster counts as
+//! *behind* until a majority confirms a fetch that began afterwards, or until the cluster counts as
 //! down. One failed fetch does not show that, because the network may wake later than the process.
 
 use std::convert::Infallible;

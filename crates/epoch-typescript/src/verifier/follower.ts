@@ -85,8 +85,9 @@ export class Follower {
    * Asks the nodes until one has a valid chain, and resolves to whether one had. A fetch on demand continues until a
    * node has a newer chain.
    *
-   * While the follower is behind, it needs a majority of the nodes instead. A node that has lost the others still
-   * serves a retired key, but of a majority, one has the newest bundle. It adopts a minority's bundles all the same.
+   * While the follower is behind, it needs a majority of the nodes instead, or a proof of a quorum. A node that has lost
+   * the others still serves a retired key, but of a majority, one has the newest bundle. It adopts a minority's bundles
+   * all the same.
    */
   async #fetch({ isOnDemand, isFirstAwake, isBehind }: Turn): Promise<boolean> {
     // Connect anew after a freeze. A node or a firewall may have dropped the idle connections meanwhile.
@@ -112,11 +113,14 @@ export class Follower {
     const wasCutOff = this.isCutOff;
     const isRivalled = round.rivals.some((rival) => this.#rivals.record(rival, this.trust));
     const isInDoubt = isRivalled || (wasCutOff && !this.#rivals.areOutdated(before, this.trust));
-    this.isCutOff = isInDoubt && !(hasSucceeded && (await this.#hasQuorum(origins)));
+    const hasEnough = round.answers >= answersMin;
+    // Most endpoints may lead nowhere, as the default ones do for a cluster of one node. A proof replaces their answers.
+    const hasQuorum = hasSucceeded && (isInDoubt || !hasEnough) && (await this.#hasQuorum(origins));
+    this.isCutOff = isInDoubt && !hasQuorum;
     if (hasSucceeded) this.#warnings.delete('cluster');
     else if (!this.#warnings.has('cluster')) this.#warn('cluster', this.#outage(round.failures));
     await this.#save(this.trust !== before || this.isCutOff !== wasCutOff);
-    return round.answers >= answersMin;
+    return hasEnough || hasQuorum;
   }
 
   /** Fetches from one node, and records the outcome in `round`. */

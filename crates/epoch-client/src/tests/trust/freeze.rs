@@ -130,6 +130,20 @@ async fn without_a_majority_the_newest_bundle_of_a_minority_is_used_after_the_wa
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_proof_of_a_quorum_ends_the_wait_although_most_endpoints_are_dead() {
+    let nodes: [FakeNode; 3] = nodes();
+    let (clock, follower) = suspendable(&nodes.each_ref(), &first(1)).await;
+    clock.suspend(SECOND * 15);
+    nodes[0].script().prover = Some(key(1));
+    for node in &nodes[1..] {
+        node.reply::<BundleRequest>(&[Proxy(tonic::Code::Unavailable)]);
+    }
+    let began = Instant::now();
+    assert_eq!(rejection(&follower, &certificate(1, 1, 0)).await, None);
+    assert_eq!(began.elapsed().as_secs(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_answer_from_before_a_freeze_does_not_count() {
     // In the second round, the freeze hits the fetch that makes up for an earlier freeze.
     for earlier_freeze in [Duration::ZERO, MAX_AGE] {

@@ -108,6 +108,14 @@ describe('a verifier', { concurrency: true }, () => {
     }
   });
 
+  test('takes a proof of a quorum in place of the answers of dead endpoints', async (t) => {
+    const node = await standIn(t, bundle({}));
+    node.prover.prove = (challenge) => quorumProof(1, challenge);
+    assert.equal(await following(t, [node, await standIn(t), await standIn(t)])(token(1)), 200);
+    // Without the proof, it would have fetched again and again until the cluster counted as down.
+    assert.deepEqual([node.requests, node.prover.challenges.length], [1, 1]);
+  });
+
   test('asks all nodes at once after its start, and counts one that a faster node has overtaken', async (t) => {
     const first = bundle({});
     const silent = Object.assign(await standIn(t, first), { isFrozen: true });
