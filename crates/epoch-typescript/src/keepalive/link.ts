@@ -1,10 +1,11 @@
 // A link groups the sessions that have the same client and the same TTL. They share their keepalive requests, and
 // the streams on which nodes report lost grants.
 
-import { EpochError } from '../errors.js';
+import { EpochError, upgradeStep } from '../errors.js';
 import { TRY_MS, call, type Limits } from '../transport/call.js';
 import { Gate } from '../transport/gate.js';
 import type { Pool } from '../transport/pool.js';
+import { warn } from '../warn.js';
 import { LossStreams, SESSIONS_MAX } from './losses.js';
 import type { Renewal, Reply, Schedule, SharedLink } from './renewal.js';
 
@@ -13,6 +14,8 @@ const KEEPALIVES_PER_TTL = 4;
 /** After a failure, keepalives are sent more often, because a load balancer may pick a frozen node several times. */
 const RETRIES_PER_TTL = 16;
 const RETRY_MS_MIN = 250;
+/** The statuses with which a proxy refuses a path. */
+const BLOCKED = [403, 404, 405];
 
 export class Link implements SharedLink {
   readonly renewals = new Set<Renewal>();
@@ -23,6 +26,7 @@ export class Link implements SharedLink {
   readonly #limits: Limits;
   /** The earliest time at which a lease ends or a keepalive is due. */
   #wakeMs = Infinity;
+  #hasWarned = false;
 
   constructor(
     readonly pool: Pool,
@@ -81,6 +85,14 @@ export class Link implements SharedLink {
     }
   }
 
+  /** A single session uses another path, so a blocked one shows only later, as leases that expire. */
+  readonly #warnIfBlocked = (status: number): void => {
+    if (this.#hasWarned || !BLOCKED.includes(status)) return;
+    this.#hasWarned = true;
+    const step = upgradeStep('Stop a cluster older than 0.2.0');
+    warn(`a proxy answers POST /v1/keepalives with ${status}, so leases will expire: let it pass every path on ${step}`);
+  };
+
   async #sendTogether(renewals: Renewal[]): Promise<void> {
     const over = new AbortController();
     const { signal } = over;
@@ -94,7 +106,7 @@ export class Link implements SharedLink {
     let liveCount = renewals.length;
     for (const renewal of renewals) renewal.begin(() => --liveCount === 0 && over.abort());
     try {
-      const request = { method: 'POST', path: '/v1/keepalives', body } as const;
+      const request = { method: 'POST', path: '/v1/keepalives', body, onProxyAnswer: this.#warnIfBlocked } as const;
       const answer = await call<{ keepalives: Reply[] }>(this.pool, request, { ...this.#limits, signal });
       const replies = new Map<string | undefined, Reply>();
       for (const reply of answer.body.keepalives) {

@@ -18,6 +18,8 @@ export interface Call {
   body?: object;
   /** Counts the tries that were sent and not refused. Each of them may have taken effect. */
   doubts?: { count: number };
+  /** Is called for each answer that comes from a proxy, and not from a node. */
+  onProxyAnswer?: (status: number) => void;
 }
 
 export class Pool {

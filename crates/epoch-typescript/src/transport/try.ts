@@ -31,7 +31,10 @@ export async function tryOnce<T>(pool: Pool, origin: string, call: Call, signal:
     const { status } = response;
     const body = await readJson(response);
     if (status === 200 && body) return { body: body as T, sentMs };
-    if (typeof body?.reason !== 'string') return withoutReason(origin, status);
+    if (typeof body?.reason !== 'string') {
+      call.onProxyAnswer?.(status);
+      return withoutReason(origin, status);
+    }
     const { reason, detail, field, scope, epoch, highest, forgotten } = body;
     const message = pool.withoutSecrets(String(detail));
     if (TRANSIENT.includes(reason) || (status === 503 && reason !== 'CLOCK_POISONED')) {
