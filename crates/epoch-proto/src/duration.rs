@@ -31,13 +31,18 @@ pub enum ParseError {
 /// # Errors
 /// The text is not a duration, or its unit has no fixed length, as with months and years.
 pub fn parse(text: &str) -> Result<std::time::Duration, ParseError> {
-    let text = text.trim();
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     if text == "0" {
         return Ok(std::time::Duration::ZERO);
     }
-    // Programs print seconds as a float, with any number of digits or an exponent.
-    if let Some(Ok(seconds)) = text.strip_suffix('s').map(str::parse) {
-        return std::time::Duration::try_from_secs_f64(seconds).or(Err(ParseError::OutOfRange));
+    // Programs print a float, with any number of digits or an exponent.
+    for (unit, unit_ms) in [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)] {
+        if let Some(Ok(number)) = text.strip_suffix(unit).map(str::parse) {
+            // Scale the duration, not the float, so that whole numbers stay exact.
+            let as_seconds = std::time::Duration::try_from_secs_f64(number).ok();
+            let scaled = as_seconds.and_then(|duration| duration.checked_mul(unit_ms));
+            return Ok(scaled.ok_or(ParseError::OutOfRange)? / 1_000);
+        }
     }
     let mut units = text.split(|letter: char| !letter.is_alphabetic());
     if units.any(|unit| unit == "M") {
@@ -194,6 +199,10 @@ mod tests {
             ("4.983721971511841s", 4_983_721),
             ("1e-05s", 10),
             ("250µs", 250),
+            (".5h", 1_800_000_000),
+            ("1e3ms", 1_000_000),
+            ("4999.999046325684ms", 4_999_999),
+            ("5\u{a0}s", 5_000_000),
             ("1m 30s", 90_000_000),
             ("1h30m", 5_400_000_000),
             ("1.1H", 3_960_000_000),

@@ -25,17 +25,28 @@ pub(crate) fn read_stdin(what: &str, bytes_max: usize) -> CliResult<Vec<u8>> {
 /// Reads text. `given` is `-` for stdin, or a file's name with or without `@` before it. Input beyond
 /// a limit is not read, and the result is then longer than `bytes_max`.
 pub(crate) fn read_named(given: &str, what: &str, bytes_max: usize) -> CliResult<String> {
-    // The limit allows for UTF-16, with a byte-order mark and a line end.
-    let encoded_max = 2 * (bytes_max + 2);
-    let (name, bytes) = match given.strip_prefix('@').unwrap_or(given) {
-        "-" => ("stdin", read_stdin(what, encoded_max)?),
-        file => (file, read_file(Path::new(file), what, encoded_max)?),
-    };
+    let (name, bytes) = read_encoded(given, what, bytes_max)?;
     let text = epoch_core::decode_text(&bytes).map_err(|error| {
         let message = format!("cannot read the {what} from {name}: {error}");
         CliError::usage(message, "then try again")
     })?;
     Ok(text.into_owned())
+}
+
+/// Like [`read_named`], for a PEM file, whose comments may have any encoding.
+pub(crate) fn read_pem(given: &str, what: &str, bytes_max: usize) -> CliResult<String> {
+    let (_, bytes) = read_encoded(given, what, bytes_max)?;
+    Ok(epoch_core::decode_text_lossy(&bytes).into_owned())
+}
+
+/// Returns the source's name, and its bytes.
+fn read_encoded<'a>(given: &'a str, what: &str, bytes_max: usize) -> CliResult<(&'a str, Vec<u8>)> {
+    // The limit allows for UTF-16, with a byte-order mark and a line end.
+    let encoded_max = 2 * (bytes_max + 2);
+    Ok(match given.strip_prefix('@').unwrap_or(given) {
+        "-" => ("stdin", read_stdin(what, encoded_max)?),
+        file => (file, read_file(Path::new(file), what, encoded_max)?),
+    })
 }
 
 /// Returns `given` itself, or the text of stdin if `given` is `-`, or a file's text if it is `@FILE`.
@@ -128,6 +139,15 @@ mod tests {
         assert!(refused.next_step.contains("never overwritten"));
         assert_eq!(fs::read(&path).unwrap(), b"one");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn only_a_pem_file_may_have_bytes_that_are_no_text() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, b"Z\xfcrich\n-----BEGIN").unwrap();
+        let name = file.path().to_str().unwrap();
+        assert!(read_pem(name, "CA", 99).unwrap().ends_with("\n-----BEGIN"));
+        assert!(read_named(name, "key set", 99).is_err());
     }
 
     #[test]

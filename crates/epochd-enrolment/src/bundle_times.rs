@@ -22,8 +22,8 @@ pub struct BundleTimes {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "--key-max-age {} is not below --bundle-lifetime {}: nothing was made",
-    humantime::format_duration(.0.key_max_age),
-    humantime::format_duration(.0.bundle_lifetime)
+    epoch_proto::duration::exact(.0.key_max_age),
+    epoch_proto::duration::exact(.0.bundle_lifetime)
 )]
 pub struct BundleTimesError(BundleTimes);
 
@@ -69,6 +69,6 @@ fn whole_seconds(text: &str, bounds: &RangeInclusive<u64>) -> Result<Duration, S
         return Ok(parsed);
     }
     let [least, most] = [bounds.start(), bounds.end()].map(|s| Duration::from_secs(*s));
-    let [least, most] = [least, most].map(humantime::format_duration);
+    let [least, most] = [least, most].map(epoch_proto::duration::exact);
     Err(format!("it is from {least} to {most}, in whole seconds"))
 }

@@ -66,8 +66,11 @@ fn claim(text: &str) -> Result<v1::ClaimMatch, &'static str> {
     Ok(v1::ClaimMatch { claim, value })
 }
 
-fn read(file: &str, what: &str) -> CliResult<String> {
-    let text = files::read_named(file, what, FILE_BYTES_MAX)?;
+/// One of the readers of [`files`].
+type Reader = fn(&str, &str, usize) -> CliResult<String>;
+
+fn read(file: &str, what: &str, reader: Reader) -> CliResult<String> {
+    let text = reader(file, what, FILE_BYTES_MAX)?;
     if text.len() > FILE_BYTES_MAX {
         let message = format!("the {what} in {file} is longer than {FILE_BYTES_MAX} bytes");
         return Err(CliError::usage(
@@ -80,7 +83,9 @@ fn read(file: &str, what: &str) -> CliResult<String> {
 
 impl RuleArgs {
     fn request(self) -> CliResult<v1::PutIdentityRuleRequest> {
-        let read = |file: Option<String>, what| file.map(|file| read(&file, what)).transpose();
+        let read = |file: Option<String>, what, reader: Reader| {
+            file.map(|file| read(&file, what, reader)).transpose()
+        };
         Ok(v1::PutIdentityRuleRequest {
             name: self.name,
             issuer: self.issuer,
@@ -88,8 +93,8 @@ impl RuleArgs {
             subject: self.subject,
             claims: self.claims,
             principal: self.principal,
-            keys: read(self.keys, "key set")?,
-            ca: read(self.issuer_ca, "issuer's CA")?,
+            keys: read(self.keys, "key set", files::read_named)?,
+            ca: read(self.issuer_ca, "issuer's CA", files::read_pem)?,
             discovery: self.discovery,
         })
     }

@@ -73,7 +73,7 @@ pub(crate) fn lasted(grant: &v1::HistoryGrant, now_ms: u64) -> String {
 
 /// Formats a TTL or stall limit without rounding.
 pub(crate) fn term(ttl: Ttl) -> String {
-    humantime::format_duration(Duration::from_millis(ttl.ms())).to_string()
+    duration::exact(Duration::from_millis(ttl.ms()))
 }
 
 /// Returns a label for the cause of a grant's end, and an explanation if the label is not clear by

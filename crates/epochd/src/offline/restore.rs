@@ -178,7 +178,7 @@ fn check_not_ahead(args: &RestoreArgs, known_ms: u64) -> anyhow::Result<()> {
     ];
     for (flag, ms) in times {
         if let Some(ms) = ms.filter(|ms| *ms >= limit_ms) {
-            let ahead = humantime::format_duration(Duration::from_secs((ms - known_ms) / 1_000));
+            let ahead = epoch_proto::duration::exact(Duration::from_secs((ms - known_ms) / 1_000));
             bail!(
                 "nothing was restored: the time in {flag} is {ahead} ahead of this machine's clock and of the \
                  backup, and a cluster grants nothing while its time is over an hour ahead. Check the value \
@@ -198,7 +198,7 @@ fn now_ms(state: &State, wall_ms: u64, min_epoch: Option<Epoch>) -> anyhow::Resu
         None => Err(anyhow!(
             "this machine's clock is {} behind the backup's time: correct it. If the cluster's time \
              was ahead, give --min-epoch with the highest epoch that was ever granted",
-            humantime::format_duration(Duration::from_millis(state.now_ms() - wall_ms))
+            epoch_proto::duration::exact(Duration::from_millis(state.now_ms() - wall_ms))
         )),
     }
 }
