@@ -64,6 +64,9 @@ pub enum Unready {
          their firewalls and name servers"
     )]
     Unlinked(NodeId),
+    /// The cluster serves, but this node refuses a member's program.
+    #[error(transparent)]
+    AwaitsUpgrade(OutdatedPeer),
     #[error(
         "this node is a learner, and has no vote: run epochctl cluster form again, or epochctl \
          member promote {0}"
@@ -78,7 +81,11 @@ impl Unready {
     pub fn forwards(self) -> bool {
         matches!(
             self,
-            Self::Behind | Self::Unlinked(_) | Self::Learner(_) | Self::AwaitsKey
+            Self::Behind
+                | Self::Unlinked(_)
+                | Self::AwaitsUpgrade(_)
+                | Self::Learner(_)
+                | Self::AwaitsKey
         )
     }
 
@@ -93,9 +100,11 @@ impl Unready {
             | Self::Removed => Reason::NoLeader,
             // Report `NoQuorum`, because such a node cannot be relied on as part of a quorum. With
             // `NotReady`, `/readyz` would answer 412.
-            Self::Behind | Self::Unlinked(_) | Self::Learner(_) | Self::AwaitsKey => {
-                Reason::NoQuorum
-            }
+            Self::Behind
+            | Self::Unlinked(_)
+            | Self::AwaitsUpgrade(_)
+            | Self::Learner(_)
+            | Self::AwaitsKey => Reason::NoQuorum,
             Self::Unreachable(_) | Self::Stuck(_) | Self::NobodySigns => Reason::NoQuorum,
             Self::TimeUnknown => Reason::ClockUntrusted,
             Self::TimeAhead => Reason::ClockPoisoned,
@@ -116,7 +125,10 @@ impl Node {
         }
         match self.consensus.view_now().members.get(&self.id) {
             Some(member) if member.voter => match self.consensus.awaited_link() {
-                Some(voter) => Err(Unready::Unlinked(voter)),
+                Some(voter) => Err(match self.consensus.outdated_member() {
+                    Some(peer) => Unready::AwaitsUpgrade(peer),
+                    None => Unready::Unlinked(voter),
+                }),
                 None => self.check_spare_signer(),
             },
             Some(_) => Err(Unready::Learner(self.id)),
