@@ -266,14 +266,13 @@ pub(crate) const READY: &str = "/readyz";
 pub(crate) const OPENAPI: &str = "/openapi.json";
 
 /// Returns the JSON routes of the client listener: the routes in the table of RPCs, and the routes that
-/// are not in the proto.
+/// are not in the proto. The document that describes them all is not among them.
 pub(crate) fn json_routes() -> Router<Api> {
     rpc_json_routes()
         .route(LOSSES.name, get(http::losses))
         .route(LOSSES_OF_MANY.name, post(http::losses_of_many))
         .route(KEEP_ALIVE_MANY, post(http::keep_alive_many))
         .route("/", get(http::index))
-        .route(OPENAPI, get(http::openapi))
         .route(JWKS, get(http::jwks))
         .route(LIVE, get(|| async { "ok" }))
         .route(READY, get(http::ready))

@@ -274,11 +274,6 @@ pub(crate) async fn index() -> impl IntoResponse {
     (link, text)
 }
 
-pub(crate) async fn openapi() -> Result<impl IntoResponse> {
-    let content_type = [(header::CONTENT_TYPE, "application/json")];
-    Ok((content_type, crate::openapi::document()?))
-}
-
 /// Serves a backup, or 503 if taking the snapshot would outlast a proxy's time-out.
 pub(crate) async fn backup(api: Api, proxy: JsonProxy, uri: Uri) -> Response {
     let detail = "the snapshot takes longer than a proxy waits; use `epochctl backup save`, or \

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{Method, StatusCode, Uri};
+use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use epoch_core::Reason;
 use epochd_machine::Verb;
@@ -27,6 +27,7 @@ const METRICS: Rpc = Rpc {
 /// Builds the client listener's router. It serves the JSON routes, and the gRPC services in `others`.
 pub(crate) fn client_router(node: &Arc<Node>, others: Routes) -> Router {
     rpcs::json_routes()
+        .route(rpcs::OPENAPI, axum::routing::get(openapi))
         .method_not_allowed_fallback(no_such_method)
         .with_state(Api::new(node))
         .merge(others.prepare().into_axum_router())
@@ -41,6 +42,11 @@ pub(crate) fn admin_router(node: &Arc<Node>, page: Router<Api>) -> Router {
         .route("/metrics/waiting", axum::routing::get(async || ""))
         .merge(page)
         .with_state(Api::new(node))
+}
+
+async fn openapi() -> Result<Response> {
+    let content_type = [(header::CONTENT_TYPE, "application/json")];
+    Ok((content_type, crate::openapi::document()?).into_response())
 }
 
 async fn no_such_path(request: Request) -> Response {
