@@ -23,7 +23,6 @@ use crate::store::KeyStore;
 
 /// Each inspection takes one call to the API server for each pod.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const UNANSWERED: &str = "a call was still unanswered";
 
 /// Restarts the pods of one StatefulSet in this pod's namespace.
 #[derive(Debug)]
@@ -44,18 +43,6 @@ impl Restarter {
         })
     }
 
-    /// Lets a later server-side apply change the StatefulSet's strategy to `OnDelete`.
-    pub async fn prepare(&self, wait: Duration) -> Result {
-        let mut obstacle = FormError::Unfinished(UNANSWERED.to_owned());
-        let repeating = async {
-            while let Err(error) = self.set.clear_rolling_update().await {
-                obstacle = error;
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        timeout(wait, repeating).await.map_err(|_elapsed| obstacle)
-    }
-
     /// Restarts every outdated pod, and returns their names. With `awaits_ready`, also waits until
     /// all pods are ready. The future may be dropped at any point.
     pub async fn restart(
@@ -65,7 +52,7 @@ impl Restarter {
         report: &(dyn Fn(Event) + Sync),
     ) -> Result<Vec<String>> {
         let mut restarted = Vec::new();
-        let mut obstacle = UNANSWERED.to_owned();
+        let mut obstacle = "a call was still unanswered".to_owned();
         let repeating = async {
             loop {
                 match Box::pin(self.step(awaits_ready)).await {

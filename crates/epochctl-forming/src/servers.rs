@@ -193,7 +193,7 @@ impl Run<'_> {
 }
 
 fn next_key_of(node: &Sighting) -> Option<&String> {
-    node.description.as_ref()?.next_server_key.as_ref()
+    Some(&node.description.as_ref()?.next_server_key)
 }
 
 pub(crate) fn certificate_of(node: &Sighting) -> Option<Certificate> {

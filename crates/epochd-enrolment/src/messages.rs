@@ -112,7 +112,7 @@ pub struct Description {
     pub server_certificate: Option<String>,
     /// A new public key for the next server certificate, as PEM. It is valid as long as
     /// `challenge`.
-    pub next_server_key: Option<String>,
+    pub next_server_key: String,
     /// `None` for a waiting node.
     pub peer: Option<PeerDescription>,
     /// Whether the node belongs to a cluster.

@@ -1,7 +1,6 @@
 //! The calls to Kubernetes about one StatefulSet and its pods. The Helm chart's Roles list them.
 
 use epoch_core::error_chain;
-use reqwest::header::CONTENT_TYPE;
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::{Value, json};
 
@@ -72,18 +71,6 @@ impl StatefulSet {
             false => self.api.client.delete(url).json(&options),
         };
         self.expect(request).await.map(drop)
-    }
-
-    /// Removes the settings that Kubernetes has filled in for the strategy `RollingUpdate`. They are
-    /// invalid with `OnDelete`, and a server-side apply cannot remove them.
-    ///
-    /// Do not set the strategy here. This command would then own that field, and a rollback to a chart
-    /// without `OnDelete` would keep the strategy, and restart no pod.
-    pub(super) async fn clear_rolling_update(&self) -> Result {
-        let patch = json!({ "spec": { "updateStrategy": { "rollingUpdate": null } } });
-        let request = self.api.client.patch(self.url());
-        let request = request.header(CONTENT_TYPE, "application/merge-patch+json");
-        self.expect(request.body(patch.to_string())).await.map(drop)
     }
 
     fn url(&self) -> String {

@@ -20,17 +20,11 @@ pub(crate) struct RestartPodsArgs {
     /// End once no pod is outdated. Default: also wait until all pods are ready.
     #[arg(long)]
     allow_unready: bool,
-    /// Restart nothing. Only let the chart change the StatefulSet's strategy to OnDelete.
-    #[arg(long, hide = true)]
-    prepare: bool,
 }
 
 impl RestartPodsArgs {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         let restarter = Restarter::in_pod(&self.name, cli.options()?)?;
-        if self.prepare {
-            return Ok(restarter.prepare(self.wait).await?);
-        }
         let report = |event| match event {
             Event::Waiting(why) => remark(format!("waiting: {why}")),
             Event::Changed(text) | Event::Warning(text) => remark(text),

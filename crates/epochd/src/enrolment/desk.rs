@@ -156,7 +156,7 @@ impl Desk {
                     .transpose()?;
                 Ok(Answer::Described(Box::new(Description {
                     challenge: offer.challenge.clone(),
-                    next_server_key: Some(offer.server_key.public()),
+                    next_server_key: offer.server_key.public(),
                     peer: match &self.stage {
                         Stage::Enrolled(_, tls) => Some(tls.describe(&offer.peer_key)),
                         Stage::Waiting(..) => None,
