@@ -22,7 +22,7 @@ from support import IS_LONG, PATIENCE, TESTS, until
 
 HAS_MCP = sys.version_info >= (3, 11)
 needs_mcp = pytest.mark.skipif(not HAS_MCP, reason="installed from Python 3.11 on")
-long = pytest.mark.skipif(not (IS_LONG and HAS_MCP), reason="scripts/test soak runs it")
+long = pytest.mark.skipif(not (IS_LONG and HAS_MCP), reason="scripts/test long-newest runs it")
 
 
 def new_job() -> str:

@@ -80,11 +80,11 @@ def former_grant(client: epochd.Client, scope: str) -> epochd.Grant:
 class Worker:
     """A Python process that the test controls through lines on stdin and stdout."""
 
-    def __init__(self, program: str, *arguments: str, python: str | None = None) -> None:
-        """If `python` is given, that interpreter uses its own installed copy of the package."""
-        command = [python or sys.executable, "-u", str(TESTS / "programs" / program), *arguments]
+    def __init__(self, program: str, *arguments: str, package: str | None = None) -> None:
+        """`package` is a folder with another version of the package under test."""
+        command = [sys.executable, "-u", str(TESTS / "programs" / program), *arguments]
         pipe = subprocess.PIPE
-        paths = filter(None, [None if python else os.environ.get("PYTHONPATH"), str(EXAMPLES)])
+        paths = filter(None, [package or os.environ.get("PYTHONPATH"), str(EXAMPLES)])
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
         self.process = subprocess.Popen(
             command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, env=environment
@@ -111,8 +111,8 @@ class Workers:
     def __init__(self) -> None:
         self._started: list[Worker] = []
 
-    def start(self, program: str, *arguments: str, python: str | None = None) -> Worker:
-        self._started.append(Worker(program, *arguments, python=python))
+    def start(self, program: str, *arguments: str, package: str | None = None) -> Worker:
+        self._started.append(Worker(program, *arguments, package=package))
         return self._started[-1]
 
     def kill(self) -> None:

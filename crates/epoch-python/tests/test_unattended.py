@@ -285,7 +285,7 @@ def test_backups_keep_working_and_their_grants_stay(servers: Servers) -> None:
 def test_the_guard_of_the_last_release_upgrades_under_load(
     servers: Servers, workers: Workers, report_id: str
 ) -> None:
-    """If EPOCHD_RELEASE_PYTHON is set, that interpreter also writes, with the released wheel."""
+    """Two workers have the last release's package, which is in EPOCHD_LAST_WHEEL."""
 
     def keep_writing(number: int) -> None:
         report = f"{report_id}-{number}"
@@ -315,12 +315,12 @@ def test_the_guard_of_the_last_release_upgrades_under_load(
         SELECT epoch_guard.pin('{os.environ["EPOCHD_TEST_PIN"]}'), epoch_guard.allow('app');
         SELECT epoch_guard.import_bundles('{chain}'); RESET ROLE; {TABLE}; {PROTECT}""")
 
-    pythons = [None, *[os.environ.get("EPOCHD_RELEASE_PYTHON")] * 2]
+    folders = [None, *[os.environ["EPOCHD_LAST_WHEEL"]] * 2]
     packages = [
         workers.start(
-            "keeps_writing.py", server.url("app"), f"{report_id}-p{number}", python=python
+            "keeps_writing.py", server.url("app"), f"{report_id}-p{number}", package=folder
         )
-        for number, python in enumerate(pythons)
+        for number, folder in enumerate(folders)
     ]
     stop, count = threading.Event(), 6 + len(packages)
     with ThreadPoolExecutor(6) as pool:

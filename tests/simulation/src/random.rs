@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::scenario::Scenario;
 use crate::world::run;
 
-/// The default number of seeds. They start at 0, unless `EPOCH_SEED` is set. `scripts/test soak`
+/// The default number of seeds. They start at 0, unless `EPOCH_SEED` is set. `scripts/test long`
 /// runs many more.
 const SEEDS: u64 = 4;
 /// A run of this many seeds must reach every state in [`RARE`].

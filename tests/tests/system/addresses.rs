@@ -269,7 +269,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test long"]
+    #[ignore = "needs release builds and tools (last-release): run scripts/test long"]
     async fn a_member_moves_beside_nodes_of_the_last_release() -> Result<()> {
         let mut cluster = Cluster::of(LocalCluster::init(&last_release()?, 3, &[])?)?
             .started()

@@ -135,7 +135,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test long"]
+    #[ignore = "needs release builds and tools (last-release): run scripts/test long"]
     async fn an_open_cluster_of_the_release_stays_open_and_is_named() -> Result<()> {
         let cluster = Cluster::of(LocalCluster::init(&last_release()?, 3, &[])?)?;
         let mut shell = Shell::start(cluster).await?;

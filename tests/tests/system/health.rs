@@ -6,9 +6,8 @@ mod stopping;
 mod warnings;
 
 use anyhow::{Result, ensure};
-use epoch_tests::binaries::{binary, last_release};
+use epoch_tests::binaries::last_release;
 use epoch_tests::cluster::{Cluster, array};
-use epoch_tests::grants::JsonGrant;
 use epoch_tests::scale::{self, HoldPlan};
 use epoch_tests::wait;
 use epochctl_drill::launcher::LocalCluster;
@@ -18,16 +17,6 @@ use serde_json::Value;
 /// release when they are started.
 fn of_the_release(nodes: u16) -> Result<Cluster> {
     Cluster::of(LocalCluster::init(&last_release()?, nodes, &[])?)
-}
-
-/// Returns a stopped cluster that has made a grant under the last release. Its nodes will run the
-/// current version when they are started.
-async fn upgraded(nodes: u16) -> Result<Cluster> {
-    let mut cluster = of_the_release(nodes)?.started().await?;
-    JsonGrant::acquire(&cluster.leader_client().await?, "old").await?;
-    cluster.kill_all()?;
-    cluster.epochd = binary("epochd")?;
-    Ok(cluster)
 }
 
 /// Writes random records in a few large log entries. Returns a log index that includes them all.

@@ -241,7 +241,7 @@ mod slow {
         the_resource_drills_page_runs_as_printed: "resources/drill.md" in Empty;
         #[ignore = "needs tools (shell, python, postgres): run scripts/test long"]
         the_root_key_page_shuts_the_old_key_out: "operate/root-key.md" in RootKey;
-        #[ignore = "needs tools (shell, python, postgres): run scripts/test long"]
+        #[ignore = "needs tools (shell, python, postgres, last-release): run scripts/test long"]
         the_root_key_page_serves_a_cluster_of_the_last_release: "operate/root-key.md" in ReleasedRootKey;
     }
 }
@@ -250,7 +250,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs release builds and tools (shell): run scripts/test long"]
+    #[ignore = "needs release builds and tools (shell, last-release): run scripts/test long"]
     async fn the_addresses_page_grows_a_node_of_the_last_release() -> Result<()> {
         let release = epoch_tests::binaries::last_release()?;
         let text = ManualPage::named("operate/addresses.md")?.text;

@@ -60,14 +60,14 @@ mod optimised {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs release builds and tools (shell, python, node): run scripts/test long"]
+    #[ignore = "needs release builds and tools (shell, python, node, last-release): run scripts/test long"]
     async fn the_last_releases_clusters_serve_on_such_hosts() -> Result<()> {
         run_script("loopback_name", last_release()?).await?;
         run_script("silent_name_server", last_release()?).await
     }
 
     #[tokio::test]
-    #[ignore = "needs release builds and tools (shell, python, node): run scripts/test long"]
+    #[ignore = "needs release builds and tools (shell, python, node, last-release): run scripts/test long"]
     async fn the_last_releases_node_grows_and_is_renumbered() -> Result<()> {
         run_script("renumbering", last_release()?).await
     }

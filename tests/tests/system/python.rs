@@ -325,7 +325,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "needs tools (shell, python, node, postgres, pgbouncer): run scripts/test long"]
+    #[ignore = "needs tools (shell, python, node, postgres, pgbouncer, last-wheel): run scripts/test long"]
     async fn workers_go_on_unattended_after_failovers_restores_and_upgrades() -> Result<()> {
         run_unattended(UNATTENDED).await
     }

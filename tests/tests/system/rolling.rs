@@ -68,7 +68,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test long"]
+    #[ignore = "needs release builds and tools (last-release): run scripts/test long"]
     async fn the_last_release_is_upgraded_and_downgraded_without_an_alarm_or_a_lost_session()
     -> Result<()> {
         let old = last_release()?;
@@ -124,7 +124,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test long"]
+    #[ignore = "needs release builds and tools (last-release): run scripts/test long"]
     async fn the_last_release_at_format_1_is_raised_by_its_first_upgraded_leader() -> Result<()> {
         let old = last_release()?;
         let mut cluster = Cluster::of(LocalCluster::init(&old, 3, &["--format", "1"])?)?
@@ -154,7 +154,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test long"]
+    #[ignore = "needs release builds and tools (last-release): run scripts/test long"]
     async fn the_last_release_and_this_version_read_each_others_join_tokens() -> Result<()> {
         let old = last_release()?;
         let new = binary("epochd")?;

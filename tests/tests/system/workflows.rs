@@ -148,7 +148,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (python, uv, node, postgres, temporal): run scripts/test long"]
+    #[ignore = "needs tools (python, uv, node, postgres, temporal, last-wheel): run scripts/test long"]
     async fn the_last_release_shares_retries_but_no_steps() -> Result<()> {
         let advice = "EPOCHD_LAST_WHEEL is not set: run scripts/test long";
         env::var_os("EPOCHD_LAST_WHEEL").context(advice)?;

@@ -1,4 +1,4 @@
-//! This test drives the real state machine with random commands. `scripts/test soak` runs it for
+//! This test drives the real state machine with random commands. `scripts/test long` runs it for
 //! longer.
 
 use super::random::Workload;

@@ -82,8 +82,6 @@ async fn a_conversion_names_the_refs_that_it_cannot_read() -> Result<()> {
 }
 
 mod slow {
-    use std::path::Path;
-
     use anyhow::Context as _;
     use epoch_tests::eventually;
     use tokio::process::Command;
@@ -96,10 +94,8 @@ mod slow {
 
     /// Returns the same command for the last release's `epochctl`, with its output as text.
     fn released(command: &Command) -> Result<Command> {
-        let advice = "EPOCHD_LAST_PROGRAMS is not set: run scripts/test long";
-        let programs = std::env::var("EPOCHD_LAST_PROGRAMS").context(advice)?;
         let command = command.as_std();
-        let mut old = Command::new(Path::new(&programs).join("epochctl"));
+        let mut old = Command::new(epoch_tests::binaries::last_programs()?.join("epochctl"));
         // Leave out what `env` takes: its option, and the new program.
         old.args(command.get_args().skip(2));
         old.envs(
@@ -113,7 +109,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell): run scripts/test long"]
+    #[ignore = "needs tools (shell, last-release): run scripts/test long"]
     async fn a_hook_and_pushers_of_the_last_release_work_or_name_the_upgrade_step() -> Result<()> {
         let mut shell = Shell::with_nodes(1).await?;
         let site = GitSite::start(Transport::Path).await?;
@@ -163,7 +159,7 @@ mod slow {
     }
 
     #[tokio::test]
-    #[ignore = "needs tools (shell): run scripts/test long"]
+    #[ignore = "needs tools (shell, last-release): run scripts/test long"]
     async fn a_pusher_of_the_last_release_obeys_a_floor_that_was_pushed_as_a_tag() -> Result<()> {
         let mut shell = Shell::with_nodes(1).await?;
         let site = GitSite::start(Transport::Path).await?;

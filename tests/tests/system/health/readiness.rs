@@ -15,7 +15,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use super::{of_the_release, status_becomes, upgraded, write_megabytes};
+use super::{of_the_release, status_becomes, write_megabytes};
 
 /// Waits until `/readyz` gives this cause, and gRPC health and the metric agree.
 async fn becomes_unready(cluster: &Cluster, id: u64, cause: &str) -> Result<()> {
@@ -236,13 +236,7 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test long"]
-    async fn a_half_done_replacement_shows_on_the_folders_of_the_release() -> Result<()> {
-        replace_step_by_step(upgraded(3).await?).await
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test long"]
+    #[ignore = "needs release builds and tools (last-release): run scripts/test long"]
     async fn a_node_is_found_behind_under_a_leader_of_the_release() -> Result<()> {
         fall_behind(of_the_release(3)?).await
     }

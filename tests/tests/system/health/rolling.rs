@@ -126,7 +126,7 @@ mod optimised {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test long"]
+    #[ignore = "needs release builds and tools (last-release): run scripts/test long"]
     async fn an_upgrade_waits_for_the_log_or_the_snapshot() -> Result<()> {
         for by in [CatchUpBy::Log, CatchUpBy::Snapshot] {
             roll(of_the_release(3)?, by).await?;

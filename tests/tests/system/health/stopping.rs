@@ -106,13 +106,13 @@ mod optimised {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test long"]
+    #[ignore = "needs release builds and tools (last-release): run scripts/test long"]
     async fn nodes_of_the_release_are_judged_too() -> Result<()> {
         ask_and_stop(crate::health::of_the_release(3)?.started().await?).await
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds and tools (shell): run scripts/test long"]
+    #[ignore = "needs release builds and tools (shell, last-release): run scripts/test long"]
     async fn a_full_disk_of_the_release_is_noticed_too() -> Result<()> {
         fill_the_third_disk(&mut crate::health::of_the_release(3)?).await
     }

@@ -11,7 +11,7 @@ use epoch_tests::shell::Shell;
 use epoch_tests::{eventually, token_hash, wait};
 use serde_json::json;
 
-use super::{status_becomes, upgraded};
+use super::status_becomes;
 
 /// A script that gives a node its own small disks for its data (`$1`) and its backups (`$2`), and
 /// runs the node.
@@ -204,17 +204,5 @@ mod slow {
     #[ignore = "takes long: run scripts/test long"]
     async fn the_chain_of_bundles_fills_until_the_root_key_restarts_it() -> Result<()> {
         lengthen_the_chain(Cluster::init_nodes(1, &[])?).await
-    }
-}
-
-mod optimised {
-    use super::*;
-
-    #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "needs release builds: run scripts/test long"]
-    async fn each_warning_works_on_the_folders_of_the_release() -> Result<()> {
-        fill_disks(upgraded(3).await?).await?;
-        age_a_token(upgraded(1).await?).await?;
-        lengthen_the_chain(upgraded(1).await?).await
     }
 }

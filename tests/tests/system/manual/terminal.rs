@@ -74,8 +74,7 @@ pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()
         PageFolder::Rehearsal => commands += &rehearsal::script_with(rehearsal::RUNBOOK, page)?,
         PageFolder::RootKey => commands += rehearsal::ROOT_KEY_CASES,
         PageFolder::ReleasedRootKey => {
-            let advice = "EPOCHD_LAST_PROGRAMS is not set: run scripts/test long";
-            let programs = std::env::var("EPOCHD_LAST_PROGRAMS").context(advice)?;
+            let programs = epoch_tests::binaries::last_programs()?;
             commands += &format!("RELEASE={programs:?}\n{}", rehearsal::ROOT_KEY_RELEASE);
         }
         _ => commands.extend(page.blocks("sh")),

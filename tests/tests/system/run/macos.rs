@@ -1,5 +1,5 @@
 //! This file tests the code that `run` uses on macOS, where `run` cannot be a subreaper.
-//! `scripts/test versions` also runs the other tests of `run` with that code.
+//! `scripts/test long-oldest` also runs the other tests of `run` with that code.
 
 use anyhow::{Result, ensure};
 use epoch_tests::command_line::Subprocess;
