@@ -9,7 +9,7 @@
 //!
 //! ```
 //! # tokio::runtime::Runtime::new()?.block_on(async {
-//! let resolver = crate::resolver::Resolver::default();
+//! let resolver = epoch_os::resolver::Resolver::default();
 //! let addresses = resolver.resolve("localhost:7600").await?;
 //! assert!(addresses[0].ip().is_loopback());
 //! # std::io::Result::Ok(()) })?;

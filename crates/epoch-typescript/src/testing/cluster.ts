@@ -78,7 +78,6 @@ export class TestCluster {
     this.env = {
       EPOCHCTL_ENDPOINTS: this.endpoints.join(),
       EPOCH_PIN: this.pin,
-      EPOCHD_PIN: this.pin,
       EPOCH_LEDGER: join(this.#folder, FIRST_LEDGER),
     };
     if (redirects) addRedirect(this);

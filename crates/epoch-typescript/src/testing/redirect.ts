@@ -5,7 +5,7 @@ import { testHooks } from '../test-hooks.js';
 
 /** The variables that name a cluster, its credentials, a grant, a guard's database or a ledger. */
 const OF_A_CLUSTER =
-  /^(EPOCHCTL_(?!BIN$).*|EPOCHD_PIN|EPOCH(_(PIN|LEDGER|SCOPE|SESSION|TASK.*|ATTEMPT|(CERT|LEASE|PROGRESS)_FILE))?)$/;
+  /^(EPOCHCTL_(?!BIN$).*|EPOCH(_(PIN|LEDGER|SCOPE|SESSION|TASK.*|ATTEMPT|(CERT|LEASE|PROGRESS)_FILE))?)$/;
 
 interface Target {
   readonly endpoints: readonly string[] | undefined;
