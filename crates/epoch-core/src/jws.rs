@@ -149,9 +149,7 @@ impl<'a> SignedText<'a> {
 impl JwsPart<'_> {
     pub(crate) fn check(&self, key: &VerifyingKey) -> Result<(), JwsError> {
         let valid = key.verifies(self.signed, self.signature)?;
-        valid
-            .then_some(())
-            .ok_or(JwsError::Signature { kid: self.kid })
+        valid.ok_or(JwsError::Signature { kid: self.kid })
     }
 
     pub(crate) fn signature(&self) -> Result<Signature, JwsError> {

@@ -220,7 +220,7 @@ fn target(url: &str) -> Option<(String, String, &str)> {
         "http" => ":80",
         _ => return None,
     };
-    let authority = authority.strip_suffix(default_port).unwrap_or(&authority);
+    let authority = authority.trim_suffix(default_port);
     if authority.is_empty() || authority.contains('@') {
         return None;
     }

@@ -116,7 +116,7 @@ impl SignedBundle {
         let last = current.rank();
         if self.names_signer(root.id()) {
             let not_newer = TrustError::NotNewer { rank, last };
-            return (rank > last).then_some(()).ok_or(not_newer);
+            return (rank > last).ok_or(not_newer);
         }
         if rank.incarnation != last.incarnation {
             return Err(TrustError::NotRootSigned { rank });
@@ -133,9 +133,7 @@ impl SignedBundle {
         let same_terms = current
             .next(self.bundle.terms().issued_at_s, self.bundle.keys().to_vec())
             .is_ok_and(|next| next == self.bundle);
-        same_terms
-            .then_some(())
-            .ok_or(TrustError::TermsChanged { rank })
+        same_terms.ok_or(TrustError::TermsChanged { rank })
     }
 
     /// Verifies the signatures that were made by the root key or by keys listed in this bundle.
@@ -172,9 +170,7 @@ impl SignedBundle {
 
     fn check_signature(&self, key: &VerifyingKey, signature: &Signature) -> Result<(), JwsError> {
         let valid = key.has_signed(TextKind::Bundle, &self.payload, signature);
-        valid
-            .then_some(())
-            .ok_or(JwsError::Signature { kid: key.id() })
+        valid.ok_or(JwsError::Signature { kid: key.id() })
     }
 }
 

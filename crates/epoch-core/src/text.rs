@@ -33,7 +33,7 @@ pub struct NotText(&'static str);
 /// a file or pasted.
 #[must_use]
 pub fn trimmed(text: &str) -> &str {
-    text.strip_prefix('\u{feff}').unwrap_or(text).trim()
+    text.trim_prefix('\u{feff}').trim()
 }
 
 /// How the text of a [`GrantHandle`](crate::GrantHandle) begins.

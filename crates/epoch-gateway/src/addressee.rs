@@ -53,7 +53,7 @@ pub(crate) struct Addressee {
 fn has_word(name: &str, words: &str) -> bool {
     let name = name.to_ascii_lowercase();
     name.split(['-', '_', '.']).any(|part| {
-        let part = part.strip_suffix("id").unwrap_or(part);
+        let part = part.trim_suffix("id");
         words.split(' ').any(|word| word == part)
     })
 }

@@ -43,7 +43,7 @@ pub(crate) fn read_pem(given: &str, what: &str, bytes_max: usize) -> CliResult<S
 fn read_encoded<'a>(given: &'a str, what: &str, bytes_max: usize) -> CliResult<(&'a str, Vec<u8>)> {
     // The limit allows for UTF-16, with a byte-order mark and a line end.
     let encoded_max = 2 * (bytes_max + 2);
-    Ok(match given.strip_prefix('@').unwrap_or(given) {
+    Ok(match given.trim_prefix('@') {
         "-" => ("stdin", read_stdin(what, encoded_max)?),
         file => (file, read_file(Path::new(file), what, encoded_max)?),
     })

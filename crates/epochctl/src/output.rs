@@ -59,7 +59,7 @@ impl Printer {
         if self == Self::Table && (bytes.is_empty() || !std::io::stdout().is_terminal()) {
             return print(bytes).map(drop);
         }
-        let text = bytes.strip_suffix(b"\n").unwrap_or(bytes);
+        let text = bytes.trim_suffix(b"\n");
         self.result(json, || String::from_utf8_lossy(text))
     }
 

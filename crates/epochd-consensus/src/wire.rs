@@ -9,8 +9,6 @@ mod forms;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use serde::Serialize;
@@ -30,9 +28,9 @@ pub(crate) trait Wire {
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum WireError {
     #[error(transparent)]
-    Unwritable(#[from] SerializerError<Infallible, Infallible>),
+    Unwritable(#[from] SerializerError<!, !>),
     #[error(transparent)]
-    Malformed(#[from] DeserializerError<UnexpectedEnd, Infallible>),
+    Malformed(#[from] DeserializerError<UnexpectedEnd, !>),
 }
 
 pub(crate) fn encode(value: &impl Wire) -> Result<Bytes, WireError> {

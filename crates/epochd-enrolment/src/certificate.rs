@@ -74,10 +74,10 @@ impl FromStr for HostName {
         if let Ok(address) = in_brackets.unwrap_or(text).parse() {
             return Ok(Self::Ip(address));
         }
-        let name = text.strip_suffix('.').unwrap_or(text);
+        let name = text.trim_suffix('.');
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         let is_label = |label: &str| !label.is_empty() && label.bytes().all(fits);
-        let mut labels = name.strip_prefix("*.").unwrap_or(name).split('.');
+        let mut labels = name.trim_prefix("*.").split('.');
         match name.len() <= NAME_BYTES_MAX && labels.all(is_label) {
             true => Ok(Self::Dns(name.to_ascii_lowercase())),
             false => Err(IssueError::HostName(text.to_owned())),

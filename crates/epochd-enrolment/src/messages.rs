@@ -71,7 +71,7 @@ impl FromStr for ListedNode {
     fn from_str(text: &str) -> Result<Self, ListedNodeError> {
         let [port, ..] = DEFAULT_PORTS;
         let text = epoch_core::trimmed(text).trim_end_matches([',', '/']);
-        let text = text.strip_prefix("https://").unwrap_or(text);
+        let text = text.trim_prefix("https://");
         let parts: Vec<_> = text.split(',').map(str::trim).collect();
         let (client, others) = match parts[..] {
             [host] if host.parse::<Ipv6Addr>().is_ok() => (format!("[{host}]:{port}"), None),

@@ -145,9 +145,7 @@ impl LoadError {
 
     /// Fails with `problem` if `holds` is false.
     pub(crate) fn unless(holds: bool, problem: impl Display) -> Result<(), Self> {
-        holds
-            .then_some(())
-            .ok_or_else(|| Self::Inconsistent(problem.to_string()))
+        holds.ok_or_else(|| Self::Inconsistent(problem.to_string()))
     }
 }
 

@@ -3,7 +3,6 @@
 //! Decoding parses every value into a type that is always valid. It refuses bytes that this version
 //! would not have written, so nothing stored is silently dropped.
 
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::num::NonZeroU64;
 
@@ -161,7 +160,7 @@ impl<const N: usize> Stored<Vec<u8>> for [u8; N] {
 }
 
 /// A parser that accepts everything. It is for types that have no invalid stored form.
-fn valid<T>(value: T) -> Result<T, Infallible> {
+fn valid<T>(value: T) -> Result<T, !> {
     Ok(value)
 }
 

@@ -306,7 +306,7 @@ impl Model {
 
     fn check_permits(&self, tenant: &str) -> Result<(), Reason> {
         let permits = self.permits(tenant);
-        permits.then_some(()).ok_or(Reason::PermissionDenied)
+        permits.ok_or(Reason::PermissionDenied)
     }
 
     fn check_session_permitted(&self, id: SessionId) -> Result<(), Reason> {

@@ -19,7 +19,7 @@ impl Origin {
             "https" => ":443",
             _ => return None,
         };
-        let host = authority.strip_suffix(default_port).unwrap_or(authority);
+        let host = authority.trim_suffix(default_port);
         (!host.contains('@')).then(|| Self(format!("{scheme}://{}", host.to_ascii_lowercase())))
     }
 

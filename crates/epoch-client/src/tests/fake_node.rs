@@ -146,7 +146,7 @@ impl tonic::server::NamedService for FakeHealth {
 
 impl<B> tonic::codegen::Service<http::Request<B>> for FakeHealth {
     type Response = http::Response<tonic::body::Body>;
-    type Error = std::convert::Infallible;
+    type Error = !;
     type Future = std::future::Ready<Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {

@@ -90,7 +90,7 @@ impl FromStr for Endpoint {
             (_, Some(rest)) => (EndpointScheme::Tls, rest),
             (None, None) => (EndpointScheme::Unspecified, text),
         };
-        let rest = rest.strip_suffix('/').unwrap_or(rest);
+        let rest = rest.trim_suffix('/');
         if rest.len() > ENDPOINT_BYTES_MAX || rest.contains('@') {
             return Err(refused());
         }

@@ -110,7 +110,7 @@ impl Fetcher {
             let turn = shared.schedule.begin();
             let outcome = tokio::select! {
                 outcome = Box::pin(self.fetch(turn)) => outcome,
-                never = shared.schedule.tick() => match never {},
+                never = shared.schedule.tick() => never,
             };
             let succeeded = outcome != FetchOutcome::Failed;
             if had_succeeded && !succeeded {

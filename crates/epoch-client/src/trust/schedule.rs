@@ -4,7 +4,6 @@
 //! *behind* until a majority confirms a fetch that began afterwards, or until the cluster counts as
 //! down. One failed fetch does not show that, because the network may wake later than the process.
 
-use std::convert::Infallible;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -156,7 +155,7 @@ impl Schedule {
     }
 
     /// Shows that the process runs. Poll it during a fetch.
-    pub(super) async fn tick(&self) -> Infallible {
+    pub(super) async fn tick(&self) -> ! {
         loop {
             self.expect_step_within(TICK);
             sleep(TICK).await;

@@ -1,6 +1,5 @@
 //! The listener, and the life of the process: start, reload and drain.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,7 +144,7 @@ impl Server {
             )),
             None => Either::Right(stream),
         };
-        let service = service_fn(|request| self.respond(request).map(Ok::<_, Infallible>));
+        let service = service_fn(|request| self.respond(request).map(Ok::<_, !>));
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE_MAX)

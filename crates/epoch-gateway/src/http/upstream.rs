@@ -223,7 +223,7 @@ fn host_and_path(url: &str) -> Option<(String, String)> {
         Some((name, "80" | "443")) => name,
         _ => host,
     };
-    let path = path.strip_prefix('/').unwrap_or(path);
+    let path = path.trim_prefix('/');
     Some((host.to_ascii_lowercase(), format!("/{path}")))
 }
 

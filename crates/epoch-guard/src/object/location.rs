@@ -122,7 +122,7 @@ impl Location {
 }
 
 fn folder(rest: &str) -> Result<Folder, LocationError> {
-    let rest = rest.strip_prefix("localhost").unwrap_or(rest);
+    let rest = rest.trim_prefix("localhost");
     let mut path = percent_decode_str(rest).decode_utf8_lossy();
     // Fall back to the literal text, because a URL such as `file://$PWD` is not percent-encoded.
     if std::fs::metadata(&*path).is_err() {

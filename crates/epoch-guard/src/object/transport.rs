@@ -1,7 +1,6 @@
 //! This is the HTTP layer below the S3 library. It adds the retries that AWS's SDKs make. It can
 //! also stall a probe's write, and make a delete conditional.
 
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
@@ -132,7 +131,7 @@ impl S3Transport {
         let answer = client
             .request(head.method, head.uri.to_string())
             .headers(head.headers)
-            .body(reqwest::Body::wrap_stream(chunks.map(Ok::<_, Infallible>)))
+            .body(reqwest::Body::wrap_stream(chunks.map(Ok::<_, !>)))
             .send()
             .await?;
         let status = answer.status();

@@ -128,7 +128,7 @@ fn to_pem(secret: &[u8; 32]) -> String {
 }
 
 fn from_pem(text: &str) -> Option<Vec<u8>> {
-    let body = text.trim().strip_prefix(BEGIN)?.strip_suffix(END)?;
+    let body = text.trim().strip_circumfix(BEGIN, END)?;
     let body: String = body.split_ascii_whitespace().collect();
     STANDARD.decode(body).ok()
 }

@@ -140,7 +140,7 @@ impl FenceVersion {
     pub(crate) fn parse_in(name: &str, message: &str) -> Result<Self, RepositoryError> {
         let message = own_part(message);
         let mut version: Self = parse_message(name, message)?;
-        if fence_ref(&version.state.scope) != name.strip_suffix(NOTICE_SUFFIX).unwrap_or(name) {
+        if fence_ref(&version.state.scope) != name.trim_suffix(NOTICE_SUFFIX) {
             return Err(RepositoryError::OtherScope {
                 name: name.to_owned(),
                 scope: version.state.scope,

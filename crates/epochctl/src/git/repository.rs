@@ -101,7 +101,7 @@ impl Git {
     pub(crate) fn upstream_remote(&self) -> &str {
         let names = self
             .settings()
-            .filter_map(|(name, _)| name.strip_prefix("remote.")?.strip_suffix(".url"));
+            .filter_map(|(name, _)| name.strip_circumfix("remote.", ".url"));
         self.branch_setting("remote")
             .unwrap_or(match names.into_iter().collect::<Vec<_>>()[..] {
                 [only] => only,

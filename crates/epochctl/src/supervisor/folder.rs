@@ -1,6 +1,5 @@
 //! The files through which `run` and its command communicate.
 
-use std::convert::Infallible;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -117,7 +116,7 @@ impl RunFolder {
         &self,
         grant: &Grant,
         mut on_failure: impl FnMut(&io::Error),
-    ) -> Infallible {
+    ) -> ! {
         let mut written = self.first.clone();
         let mut progress_time = None;
         let mut was_failing = false;
@@ -133,7 +132,7 @@ impl RunFolder {
             });
             let Ok((now_written, new_progress_time, updated)) = updating.await else {
                 // The runtime is shutting down.
-                match std::future::pending::<Infallible>().await {}
+                std::future::pending::<!>().await;
             };
             written = now_written;
             if new_progress_time != progress_time {
@@ -154,7 +153,7 @@ impl RunFolder {
 }
 
 /// Gives the grant a fresh certificate from time to time, which `keep_current` then writes.
-pub(crate) async fn refresh_certificate(grant: &Grant) -> Infallible {
+pub(crate) async fn refresh_certificate(grant: &Grant) -> ! {
     loop {
         sleep(CERTIFICATE_INTERVAL).await;
         // Ignore errors: the old certificate stays valid, and the supervisor handles a loss.

@@ -78,7 +78,7 @@ fn invalid(why: impl std::fmt::Display) -> ApiError {
 }
 
 impl<S: Sync> FromRequest<S> for JsonBody {
-    type Rejection = std::convert::Infallible;
+    type Rejection = !;
 
     async fn from_request(
         request: Request,

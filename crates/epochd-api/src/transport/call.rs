@@ -1,7 +1,5 @@
 //! Defines the transport's types for a call. They are the same for every RPC.
 
-use std::convert::Infallible;
-
 use axum::http::{HeaderMap, header};
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -13,7 +11,7 @@ pub(crate) type Request = axum::http::Request<Body>;
 pub(crate) type Response = axum::http::Response<Body>;
 
 /// A request that is being answered.
-pub(crate) type Call = BoxFuture<Response, Infallible>;
+pub(crate) type Call = BoxFuture<Response, !>;
 
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let content_type = headers.get(header::CONTENT_TYPE);

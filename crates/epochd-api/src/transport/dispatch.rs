@@ -4,7 +4,6 @@
 //! gRPC calls of the public API and of Raft go straight to their service. Routers and middleware
 //! would cost more than most handlers.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
@@ -194,7 +193,7 @@ async fn answer_client(
         None => Box::pin(async move {
             request.extensions_mut().insert(api);
             let response = router.oneshot(request).await?;
-            Ok::<_, Infallible>(response.map(Body::new))
+            Ok::<_, !>(response.map(Body::new))
         }),
     };
     ReplyBody::wrap(in_flight, large_reply, deadline.limit(call).await)

@@ -1,6 +1,5 @@
 //! The JSON form of the RPCs.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::Json;
@@ -30,12 +29,9 @@ pub(crate) const NDJSON: &str = "application/x-ndjson";
 pub const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
 
 impl FromRequestParts<Self> for Api {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(
-        parts: &mut Parts,
-        api: &Self,
-    ) -> std::result::Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, api: &Self) -> std::result::Result<Self, !> {
         Ok(api.for_caller(&parts.extensions))
     }
 }

@@ -78,7 +78,7 @@ pub(crate) struct Viewer {
 }
 
 impl FromRequestParts<Api> for Viewer {
-    type Rejection = std::convert::Infallible;
+    type Rejection = !;
 
     async fn from_request_parts(
         parts: &mut Parts,

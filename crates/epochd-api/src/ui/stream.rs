@@ -1,7 +1,6 @@
 //! Sends the page's server-sent events. The event `overview` carries the HTML. The event `denied`
 //! is sent just before a stream ends because its viewer has lost access, or has signed out.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,7 +57,7 @@ pub(crate) async fn events(
             Ok(html) => (Event::default().event("overview").data(html), Some(stream)),
             Err(error) => (Event::default().event("denied").data(error.message), None),
         };
-        Some((Ok::<_, Infallible>(event), rest))
+        Some((Ok::<_, !>(event), rest))
     });
     let events = events.take_until(streams.stop.clone().cancelled_owned());
     Ok((UNBUFFERED, Sse::new(events)))

@@ -216,7 +216,7 @@ impl State {
 }
 
 fn ensure(holds: bool, error: CommandError) -> Checked {
-    holds.then_some(()).ok_or(error)
+    holds.ok_or(error)
 }
 
 fn fits(used: u32, more: usize, limit: Option<u32>) -> bool {

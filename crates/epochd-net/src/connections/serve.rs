@@ -3,7 +3,6 @@
 //! tonic's own server wraps each call in layers that this node does not need, and would answer a
 //! passed deadline with `CANCELLED`.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -103,7 +102,7 @@ pub async fn serve<I, F>(
         let respond = respond.clone();
         let closing = stop.child_token();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-            respond(caller.clone(), request.map(Body::new)).map(Ok::<_, Infallible>)
+            respond(caller.clone(), request.map(Body::new)).map(Ok::<_, !>)
         });
         tasks.spawn(async move {
             let server = limits.server(closing.clone());

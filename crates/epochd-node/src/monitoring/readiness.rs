@@ -230,6 +230,6 @@ impl Node {
         }
         let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);
         let signs = self.consensus.a_peer_signs(answered);
-        signs.then_some(()).ok_or(Unready::NobodySigns)
+        signs.ok_or(Unready::NobodySigns)
     }
 }

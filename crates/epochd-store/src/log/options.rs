@@ -34,9 +34,7 @@ impl LogOptions {
     pub(super) fn check(&self) -> Result<(), OpenError> {
         let check = |name, value, range: RangeInclusive<u64>| {
             let is_valid = range.contains(&value);
-            is_valid
-                .then_some(())
-                .ok_or(OpenError::Option { name, value, range })
+            is_valid.ok_or(OpenError::Option { name, value, range })
         };
         check(
             "segment_bytes_max",

@@ -2,7 +2,6 @@
 //! generation id. Linux 6.8 reports that in a uevent. Later releases do not, but distribution
 //! kernels may.
 
-use std::convert::Infallible;
 use std::io::{Error, Result};
 
 use epochd_consensus::Consensus;
@@ -25,7 +24,7 @@ pub(crate) async fn run(consensus: Consensus) {
     std::future::pending::<()>().await;
 }
 
-async fn listen(consensus: &Consensus) -> Result<Infallible> {
+async fn listen(consensus: &Consensus) -> Result<!> {
     // The socket is really a netlink socket. `UnixDatagram` is only used to wait until it is
     // readable.
     let socket = UnixDatagram::from_std(open()?.into())?;

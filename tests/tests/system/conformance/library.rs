@@ -1,8 +1,6 @@
 //! This file tests the parts of the PostgreSQL guard's Rust interface that the conformance suite
 //! does not cover.
 
-use std::convert::Infallible;
-
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_core::{
     BundleKey, ClusterId, Epoch, FirstTerms, Incarnation, Intent, PayloadDigest, Reason, RootKey,
@@ -177,7 +175,7 @@ async fn errors_in_the_business_write<D: Driver>(setup: &TrustedDatabase) -> Res
         let error = guard_error(run("ROLLBACK", false).await)?;
         ensure!(matches!(error, GuardError::TransactionEnded), "{error}");
     }
-    let large = async |_: &mut D::Transaction<'_>| Ok::<_, Infallible>(vec![0; 65_537]);
+    let large = async |_: &mut D::Transaction<'_>| Ok::<_, !>(vec![0; 65_537]);
     let error = guard_error(guard.write(connection, &write, large).await)?;
     assert_eq!(error.reason(), Reason::TooLarge);
     assert_eq!(guard.fence(connection, &scope).await?, None);

@@ -223,7 +223,7 @@ impl<D: Driver> Resource for PostgresNotes<D> {
         let chain = std::slice::from_ref(bundle);
         self.unpaused(async |connection| {
             let is_new = self.guard.import_bundles(connection, chain, &[]).await?;
-            Ok(is_new.then_some(()).ok_or("the bundle was not adopted")?)
+            Ok(is_new.ok_or("the bundle was not adopted")?)
         })
     }
 

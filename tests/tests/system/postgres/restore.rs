@@ -2,8 +2,6 @@
 //! are known to be current. `test_unattended.py` in the Python package has real workers, and every
 //! kind of copy.
 
-use std::convert::Infallible;
-
 use anyhow::{Context as _, Result};
 use epoch_core::Reason;
 use epoch_guard::postgres::{GuardError, PostgresGuard, Write, WriteError};
@@ -118,9 +116,8 @@ async fn a_promoted_standby_takes_only_an_answer_to_its_own_challenge() -> Resul
     };
     let mut write = async |is_held: bool| {
         let answer = async |it: &str| is_held.then(|| answer("a", 2, it)).ok_or("lost");
-        let written = guard.write_answering(&mut app, &write, answer, async |_| {
-            Ok::<_, Infallible>(Vec::new())
-        });
+        let written =
+            guard.write_answering(&mut app, &write, answer, async |_| Ok::<_, !>(Vec::new()));
         written.await
     };
     let lost = write(false).await;

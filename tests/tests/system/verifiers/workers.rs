@@ -1,6 +1,5 @@
 //! Workers that acquire and release at full speed, and show each certificate to the panel.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -100,7 +99,7 @@ impl Shared {
         }
     }
 
-    async fn work_in_one_session(&self, signatures: u32) -> Result<Infallible> {
+    async fn work_in_one_session(&self, signatures: u32) -> Result<!> {
         let session = self.client.open_session(&"worker".parse()?, TTL).await?;
         let scope = format!("résumés/{}", Uuid::new_v4()).parse()?;
         loop {

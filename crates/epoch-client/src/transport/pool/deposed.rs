@@ -3,7 +3,6 @@
 //! A leader whose machine has vanished resets no connection. Without asking the other nodes, a call
 //! would wait for its try to time out, long after they have elected a new one.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -45,13 +44,13 @@ impl NodePool {
         tokio::select! {
             biased;
             () = replaced => {}
-            never = self.ask_all_but(node), if asks => match never {},
+            never = self.ask_all_but(node), if asks => never,
         }
     }
 
     /// Polls all nodes but `silent`, and follows their leader hints. Only one waiting call polls at
     /// a time, on behalf of all.
-    async fn ask_all_but(&self, silent: &RemoteNode) -> Infallible {
+    async fn ask_all_but(&self, silent: &RemoteNode) -> ! {
         let _asking = self.asking.lock().await;
         loop {
             let others = self.configured.iter();

@@ -47,7 +47,7 @@ impl Piped {
 }
 
 impl Transport for Piped {
-    type Rejection = std::convert::Infallible;
+    type Rejection = !;
 
     async fn exchange(
         &mut self,

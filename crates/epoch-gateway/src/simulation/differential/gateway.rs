@@ -218,7 +218,7 @@ impl Gateway {
 struct Tool(Arc<Mutex<Upstream>>, Request);
 
 impl transport::Transport for Tool {
-    type Rejection = std::convert::Infallible;
+    type Rejection = !;
 
     async fn exchange(
         &mut self,

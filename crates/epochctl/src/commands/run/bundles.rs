@@ -1,6 +1,5 @@
 //! Keeps the trust bundles in the run folder, as `key bundle` prints them.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use epoch_client::{Client, Grant};
@@ -14,7 +13,7 @@ use crate::supervisor::RunFolder;
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Looks for newer trust bundles at intervals, and whenever the certificate has changed.
-pub(super) async fn keep_current(folder: &RunFolder, client: &Client, grant: &Grant) -> Infallible {
+pub(super) async fn keep_current(folder: &RunFolder, client: &Client, grant: &Grant) -> ! {
     let mut checked_for = None;
     let mut checked_at = Instant::now();
     let mut written = None;

@@ -31,9 +31,9 @@ pub(super) async fn run_command(
     let mut tree = starting.await.map_err(not_started)?;
     let exit = tokio::select! {
         exit = supervise(&mut tree, grant, signals, &mut others, grace, remarks::intervention) => exit,
-        never = folder.keep_current(grant, remarks::unwritable_files) => match never {},
-        never = Box::pin(bundles::keep_current(&folder, client, grant)) => match never {},
-        never = Box::pin(refresh_certificate(grant)) => match never {},
+        never = folder.keep_current(grant, remarks::unwritable_files) => never,
+        never = Box::pin(bundles::keep_current(&folder, client, grant)) => never,
+        never = Box::pin(refresh_certificate(grant)) => never,
     };
     // A loss takes precedence over the command's exit code: the command may have done its last work
     // after the loss.

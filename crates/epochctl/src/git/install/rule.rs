@@ -31,7 +31,7 @@ impl BranchRule {
         let branch = branch_name(branch);
         let scope = epoch_core::trimmed(scope);
         Scope::parse(scope)?;
-        if branch.strip_suffix('*').unwrap_or(branch).contains('*') {
+        if branch.trim_suffix('*').contains('*') {
             return Err(RuleError::MisplacedStar);
         }
         if branch.starts_with("refs/") {

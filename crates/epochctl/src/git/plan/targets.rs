@@ -19,7 +19,7 @@ const FORGE_REFS: [&str; 6] = [
 
 /// A refspec's source and target.
 pub(super) fn sides(refspec: &str) -> (&str, &str) {
-    let refspec = refspec.strip_prefix('+').unwrap_or(refspec);
+    let refspec = refspec.trim_prefix('+');
     refspec.rsplit_once(':').unwrap_or((refspec, refspec))
 }
 
@@ -96,6 +96,6 @@ fn target_of(name: &str, refspec: &str) -> Option<String> {
     let Some((start, end)) = source.split_once('*') else {
         return (source == name).then(|| target.to_owned());
     };
-    let matched = name.strip_prefix(start)?.strip_suffix(end)?;
+    let matched = name.strip_circumfix(start, end)?;
     Some(target.replacen('*', matched, 1))
 }

@@ -247,7 +247,7 @@ impl<'a> GitRemote<'a> {
 fn rewritten_for_push(git: &Git, url: &str) -> Option<String> {
     let matches = git.settings().filter_map(|(name, prefix)| {
         Some((
-            name.strip_prefix("url.")?.strip_suffix(".pushinsteadof")?,
+            name.strip_circumfix("url.", ".pushinsteadof")?,
             url.strip_prefix(prefix)?,
         ))
     });

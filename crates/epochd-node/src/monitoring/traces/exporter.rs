@@ -45,7 +45,7 @@ impl Collector {
         if text.starts_with("https://") {
             return Err(CollectorError::NeedsTls(text.to_owned()));
         }
-        let address = text.strip_prefix("http://").unwrap_or(text);
+        let address = text.trim_prefix("http://");
         Ok(Self(dialable(address.trim_end_matches('/'))?))
     }
 }

@@ -93,7 +93,7 @@ enum ProcessEnd {
 
 fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Result<(), ProcessEnd> {
     let violation = || ProcessEnd::Violation(violation());
-    holds.then_some(()).ok_or_else(violation)
+    holds.ok_or_else(violation)
 }
 
 impl<'a> CrashingNode<'a> {
