@@ -51,13 +51,12 @@ expect 0 'core: *1 test run: 1 passed*Other tiers'
 expect 1 'all: *4 tests run: 3 passed*1 failed*FAIL*panics*the cause' all
 flock --wait 60 lock true || fail "a test's server was left running"
 expect 1 'it ran' is_left_out
-expect 2 "'lnog' is no tier" passes lnog
+expect 2 "'lnog' is no tier" core passes lnog
 expect 2 "long has no part 'long-drill'" long-drill
 expect 2 "'passes' is no tier, and is in the name of no selected test" long-cluster passes
 # Each long test is in exactly one part.
-expect 0 'long-drills *drills::slow::is_a_drill*long-libraries *is_left_out' long --list
-listed=$(scripts/test long --list 2>/dev/null | grep -c ::)
-((listed == 3)) || fail "the parts of long have $listed long tests, not 3"
+parts=$(scripts/test long --list 2>/dev/null | cut -d' ' -f1 | paste -sd ,)
+[[ $parts == long-cluster,long-drills,long-libraries ]] || fail "the three long tests are in: $parts"
 BROKEN=b expect 1 'b could not be installed' all needs_tools
 rm requested
 expect 0 '1 passed' all leaves_a_server

@@ -124,43 +124,6 @@ async fn the_loads_run_on_both_systems() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres, python, node): run scripts/test all"]
-async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
-    let folders = Folders::new()?;
-    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/bench"));
-    script.args("job hold --clients 1 --held 5 --duration 30ms --repetitions 1".split(' '));
-    folders.prepare(script.arg("--lease-table"))?;
-    script.env("EPOCH_BENCH_BIN", binary("epoch-bench")?);
-    script.env("EPOCHD_BIN", binary("epochd")?);
-    // Set these variables as in an operator's shell. No worker may inherit them.
-    script.env("EPOCHCTL_TOKEN_FILE", "/nowhere");
-    script.env("PGSSLMODE", "require");
-    let output = run_long(&mut script).await?;
-    output.exits(0, &[])?;
-    let report = folders.report()?;
-    for case in [
-        "Rust, 1 worker, transaction",
-        "Rust, 1 worker, token column",
-        "Python, 1 worker, transaction",
-        "Python, 1 worker, one statement",
-        "Python, 1 worker, token column",
-        "TypeScript, 1 worker, transaction",
-        "TypeScript, 1 worker, one statement",
-        "TypeScript, 1 worker, token column",
-    ] {
-        for figure in ["rate", "p50", "grant's p50", "database's CPU"] {
-            let systems = ["epochd", "etcd", "postgres", "postgres_alone"];
-            check_figures(&report, &systems, &[&format!("job: {case}: {figure}")])?;
-        }
-    }
-    // Check only that the rows exist, because in so short a time a holder may use no CPU at all.
-    for case in ["Python, 5 grants", "TypeScript, 5 grants"] {
-        row(&report, &format!("hold: {case}: holder's CPU"))?;
-    }
-    folders.check_clean()
-}
-
-#[tokio::test]
 #[ignore = "needs tools (shell, etcd, postgres): run scripts/test all"]
 async fn jobs_that_write_no_row_fail_the_run() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
@@ -172,22 +135,6 @@ async fn jobs_that_write_no_row_fail_the_run() -> Result<()> {
     let mut bench = folders.bench("job --no-etcd --clients 1 --duration 30ms --repetitions 1")?;
     let output = run_long(bench.arg("--python").arg(&idle)).await?;
     output.exits(1, &["Python, 1 worker", "jobs have written 0 rows"])?;
-    folders.check_clean()
-}
-
-#[tokio::test]
-#[ignore = "needs tools (shell, etcd, postgres): run scripts/test all"]
-async fn faults_are_timed_on_both_systems() -> Result<()> {
-    let folders = Folders::new()?;
-    let arguments = format!("failover restart {TINY}");
-    let output = run_long(&mut folders.bench(&arguments)?).await?;
-    output.exits(0, &[])?;
-    let expected = [
-        "failover: kill -9: time without a grant",
-        "failover: SIGSTOP: time without a grant",
-        "restart: 100 scopes: start to first grant",
-    ];
-    check_figures(&folders.report()?, &["epochd", "etcd"], &expected)?;
     folders.check_clean()
 }
 
@@ -327,6 +274,59 @@ mod slow {
         // Check only that the figure exists, because so few scopes may take no new memory.
         let memory = row(&report, "memory: 1,000 scopes: memory")?;
         ensure!(memory["etcd"]["median"].is_number(), "{memory}");
+        folders.check_clean()
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell, etcd, postgres, python, node): run scripts/test long"]
+    async fn jobs_and_held_grants_are_measured_in_every_language() -> Result<()> {
+        let folders = Folders::new()?;
+        let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/bench"));
+        script.args("job hold --clients 1 --held 5 --duration 30ms --repetitions 1".split(' '));
+        folders.prepare(script.arg("--lease-table"))?;
+        script.env("EPOCH_BENCH_BIN", binary("epoch-bench")?);
+        script.env("EPOCHD_BIN", binary("epochd")?);
+        // Set these variables as in an operator's shell. No worker may inherit them.
+        script.env("EPOCHCTL_TOKEN_FILE", "/nowhere");
+        script.env("PGSSLMODE", "require");
+        let output = run_long(&mut script).await?;
+        output.exits(0, &[])?;
+        let report = folders.report()?;
+        for case in [
+            "Rust, 1 worker, transaction",
+            "Rust, 1 worker, token column",
+            "Python, 1 worker, transaction",
+            "Python, 1 worker, one statement",
+            "Python, 1 worker, token column",
+            "TypeScript, 1 worker, transaction",
+            "TypeScript, 1 worker, one statement",
+            "TypeScript, 1 worker, token column",
+        ] {
+            for figure in ["rate", "p50", "grant's p50", "database's CPU"] {
+                let systems = ["epochd", "etcd", "postgres", "postgres_alone"];
+                check_figures(&report, &systems, &[&format!("job: {case}: {figure}")])?;
+            }
+        }
+        // Check only that the rows exist, because in so short a time a holder may use no CPU at all.
+        for case in ["Python, 5 grants", "TypeScript, 5 grants"] {
+            row(&report, &format!("hold: {case}: holder's CPU"))?;
+        }
+        folders.check_clean()
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (shell, etcd, postgres): run scripts/test long"]
+    async fn faults_are_timed_on_both_systems() -> Result<()> {
+        let folders = Folders::new()?;
+        let arguments = format!("failover restart {TINY}");
+        let output = run_long(&mut folders.bench(&arguments)?).await?;
+        output.exits(0, &[])?;
+        let expected = [
+            "failover: kill -9: time without a grant",
+            "failover: SIGSTOP: time without a grant",
+            "restart: 100 scopes: start to first grant",
+        ];
+        check_figures(&folders.report()?, &["epochd", "etcd"], &expected)?;
         folders.check_clean()
     }
 }

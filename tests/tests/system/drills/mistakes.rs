@@ -74,23 +74,6 @@ async fn names(mistakes: &[Mistake]) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (shell): run scripts/test all"]
-async fn nine_mistakes_of_one_resource_are_each_named() -> Result<()> {
-    names(&[
-        Mistake::BarrierIneffective,
-        Mistake::RevokeRefusedAsBarrier,
-        Mistake::CertificateOptional,
-        Mistake::ForeignKeyTrusted,
-        Mistake::NoExpiryCheck,
-        Mistake::TooFewSignatures,
-        Mistake::ScopeComparedLoosely,
-        Mistake::HolderlessWrite,
-        Mistake::IncarnationIgnored,
-    ])
-    .await
-}
-
 fn with_commands(out: &Path, commands: &[&str]) -> Result<Command> {
     let mut command = on_own_cluster("resource", out)?;
     command.args(commands);
@@ -214,5 +197,22 @@ mod slow {
         assert_eq!(cluster.leader().await?, leader);
         assert_eq!(cluster.metric(leader, "epochd_sessions").await?, 0);
         cluster.unharmed()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs tools (shell): run scripts/test long"]
+    async fn nine_mistakes_of_one_resource_are_each_named() -> Result<()> {
+        names(&[
+            Mistake::BarrierIneffective,
+            Mistake::RevokeRefusedAsBarrier,
+            Mistake::CertificateOptional,
+            Mistake::ForeignKeyTrusted,
+            Mistake::NoExpiryCheck,
+            Mistake::TooFewSignatures,
+            Mistake::ScopeComparedLoosely,
+            Mistake::HolderlessWrite,
+            Mistake::IncarnationIgnored,
+        ])
+        .await
     }
 }
