@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn only_a_pem_file_may_have_bytes_that_are_no_text() {
-        let file = tempfile::NamedTempFile::new().unwrap();
+        let file = NamedTempFile::new().unwrap();
         fs::write(&file, b"Z\xfcrich\n-----BEGIN").unwrap();
         let name = file.path().to_str().unwrap();
         assert!(read_pem(name, "CA", 99).unwrap().ends_with("\n-----BEGIN"));
