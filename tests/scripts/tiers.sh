@@ -55,7 +55,8 @@ expect 2 "'lnog' is no tier" core passes lnog
 expect 2 "long has no part 'long-drill'" long-drill
 expect 2 "'passes' is no tier, and is in the name of no selected test" long-cluster passes
 # Each long test is in exactly one part.
-parts=$(scripts/test long --list 2>/dev/null | cut -d' ' -f1 | paste -sd ,)
+listed=$(scripts/test long --list 2>/dev/null)
+parts=$(cut -d' ' -f1 <<<"$listed" | paste -sd ,)
 [[ $parts == long-cluster,long-drills,long-libraries ]] || fail "the three long tests are in: $parts"
 BROKEN=b expect 1 'b could not be installed' all needs_tools
 rm requested
