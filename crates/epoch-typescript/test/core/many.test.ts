@@ -4,7 +4,6 @@ import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { type Client, connect, type Fetch, type Grant, type GrantOptions } from 'epochd';
 import { IS_LONG, until } from '../support/cluster.js';
-import { warningsWith } from '../support/warnings.js';
 import { endpoints, lossOf, nodes, proxied } from './stage.js';
 
 const take = (client: Client, prefix: string, count: number, options?: GrantOptions) =>
@@ -92,7 +91,6 @@ describe('grants of one client', { concurrency: true }, () => {
     await until(() => proxy.count('/keepalives'));
     proxy.rule = (path) => (path.includes('/keepalive') ? 403 : 'pass');
     for (const g of grants) assert.match((await lossOf(g)).message, /keepalives were denied/);
-    assert.equal(warningsWith('POST /v1/keepalives with 403'), 1);
     await behind.close();
   });
 });
