@@ -62,7 +62,9 @@ async fn across_restore(
     );
     if let Some(seen) = lasting_refusal(examiner, &new).await? {
         let seen = format!("{epochs}; {seen}");
-        return Err(examiner.blame_refusal(Mistake::IncarnationIgnored, seen));
+        // Until the resource had the new keys, it could not verify the new holder's certificate.
+        let mistake = examiner.unless(Mistake::FenceRaisedUnverified, Mistake::IncarnationIgnored);
+        return Err(examiner.blame_refusal(mistake, seen));
     }
     examiner
         .write_late(&old, &new, Mistake::IncarnationIgnored)
