@@ -43,9 +43,11 @@ def server(db: "psycopg.Connection[tuple[str]]") -> object:
 
 server_of: "dict[epochd.Grant, object]" = {}
 previous = None
-with epochd.connect(ttl=60, barriers=[]) as client:
+with epochd.connect(ttl=60) as client:
     while True:
-        with contextlib.suppress(epochd.GrantLost), client.grant(SCOPE, wait=60) as grant:
+        # The last release runs this program too, and its `connect` takes no barriers.
+        granted = client.grant(SCOPE, wait=60, barriers=[])
+        with contextlib.suppress(epochd.GrantLost), granted as grant:
             while True:
                 try:
                     write(grant, previous)

@@ -34,7 +34,7 @@ ctl() {
 "$old_binaries/epochd" init --out cluster --operator ops \
     --node "1=$(addresses epochd-0)" --node "2=$(addresses epochd-1)" --node "3=$(addresses epochd-2)"
 for ordinal in 0 1 2; do seed epochd-$ordinal cluster/node$((ordinal + 1)); done
-kubectl rollout status -n epochd statefulset/epochd
+await kubectl wait -n epochd pod/epochd-{0,1,2} --for=condition=Ready
 runs_binary_of "$old_binaries"
 ctl permission grant ops --prefix kept --verbs acquire,read
 write_data
