@@ -28,32 +28,55 @@ ROOT_KEY = Ed25519PrivateKey.from_private_bytes(bytes([100] * 32))
 
 
 class Offline:
-    """Makes verifiers that reach no cluster, and sets their clock."""
+    """Makes verifiers that reach no cluster, and sets their clock.
+
+    Each waits 10 s for its cluster. So start all that a test needs before you use the first.
+    """
 
     def __init__(self, endpoint: str) -> None:
         self._endpoint = endpoint
         self.now_ms = TRUST["now_ms"]
 
-    def verifier(self, pin: str = TRUST["pin"], **demands: Any) -> epochd.Verifier:
+    def start(self, pin: str = TRUST["pin"], **demands: Any) -> epochd.Verifier:
         verifier = epochd.Verifier(pin=pin, endpoints=self._endpoint, **demands)
-        # Wait for the first fetch to fail.
-        with pytest.raises(epochd.CannotVerify, match="no valid trust bundle"):
-            verifier.verify("token", "scope")
+        verifier._native()
         return verifier
 
-    def trusting(self, bundle: str = FIRST_BUNDLE["text"], **demands: Any) -> epochd.Verifier:
-        verifier = self.verifier(**demands)
-        assert verifier._native().adopt([bundle])
-        return verifier
+
+@pytest.fixture(scope="module")
+def endpoint() -> Iterator[str]:
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{reserved.getsockname()[1]}"
 
 
 @pytest.fixture
-def offline(monkeypatch: pytest.MonkeyPatch) -> Iterator[Offline]:
-    with socket.socket() as reserved:
-        reserved.bind(("127.0.0.1", 0))
-        made = Offline(f"127.0.0.1:{reserved.getsockname()[1]}")
-        monkeypatch.setattr(_verifier, "now_ms", lambda: made.now_ms)
-        yield made
+def offline(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> Offline:
+    made = Offline(endpoint)
+    monkeypatch.setattr(_verifier, "now_ms", lambda: made.now_ms)
+    return made
+
+
+@pytest.fixture(scope="module")
+def scenario_verifiers(endpoint: str) -> dict[str, epochd.Verifier]:
+    start = Offline(endpoint).start
+    return {
+        it["name"]: start(it["pins"], audience=it["audience"], signatures=it["signatures"])
+        for it in VERIFIER["scenarios"]
+        if "error" not in it
+    }
+
+
+def without_bundle(verifier: epochd.Verifier) -> epochd.Verifier:
+    """Waits until the verifier has given its cluster up."""
+    with pytest.raises(epochd.CannotVerify, match="no valid trust bundle"):
+        verifier.verify("token", "scope")
+    return verifier
+
+
+def trusting(verifier: epochd.Verifier, bundle: str = FIRST_BUNDLE["text"]) -> epochd.Verifier:
+    assert without_bundle(verifier)._native().adopt([bundle])
+    return verifier
 
 
 def bundle_for(incarnation: str) -> str:
@@ -85,13 +108,14 @@ def answer_to(step: Any, verifier: epochd.Verifier, now_ms: int) -> dict[str, An
 
 
 @pytest.mark.parametrize("scenario", VERIFIER["scenarios"], ids=lambda scenario: scenario["name"])
-def test_a_scenario_ends_as_it_does_in_rust(offline: Offline, scenario: Any) -> None:
+def test_a_scenario_ends_as_it_does_in_rust(
+    offline: Offline, scenario_verifiers: dict[str, epochd.Verifier], scenario: Any
+) -> None:
     if "error" in scenario:
         with pytest.raises(epochd.UsageError):
-            offline.verifier(scenario["pins"])
+            offline.start(scenario["pins"])
         return
-    demands = {name: scenario[name] for name in ("audience", "signatures")}
-    verifier = offline.verifier(scenario["pins"], **demands)
+    verifier = without_bundle(scenario_verifiers[scenario["name"]])
     for step in scenario["steps"]:
         offline.now_ms = step.get("now_ms", VERIFIER["now_ms"])
         expected = {name: step[name] for name in ("adopted", "accepted", "reason") if name in step}
@@ -100,12 +124,16 @@ def test_a_scenario_ends_as_it_does_in_rust(offline: Offline, scenario: Any) -> 
 
 def test_certificates_are_accepted_or_refused_in_rusts_words(offline: Offline) -> None:
     vectors = golden("certificates")
+    plain, named, verifier = (
+        offline.start(audience=it) for it in (None, vectors["audience"], None)
+    )
+    trusting(plain)
+    trusting(named)
     for vector in vectors["valid"]:
         claims, fence = vector["claims"], vector["claims"]["fence"]
-        verifier = offline.trusting(audience=vectors["audience"] if "aud" in claims else None)
-        it = verifier.verify(vector["token"], fence["scope"])
+        it = (named if "aud" in claims else plain).verify(vector["token"], fence["scope"])
         assert (it.holder, it.epoch) == (claims.get("sub"), fence["epoch"])
-    verifier = offline.trusting(bundle_for(fence["incarnation"]))
+    trusting(verifier, bundle_for(fence["incarnation"]))
     for vector in vectors["invalid"]:
         with pytest.raises(epochd.CertificateInvalid) as refused:
             verifier.verify(vector["token"], fence["scope"])
@@ -113,7 +141,7 @@ def test_certificates_are_accepted_or_refused_in_rusts_words(offline: Offline) -
 
 
 def test_bundles_statements_and_quorum_certificates_are_judged_as_in_rust(offline: Offline) -> None:
-    verifier = offline.trusting(signatures=2)
+    verifier = trusting(offline.start(signatures=2))
     native = verifier._native()
     for vector in TRUST["quorum_certificates"]["valid"]:
         scope = vector["payload"]["fence"]["scope"]
@@ -136,8 +164,8 @@ def test_bundles_statements_and_quorum_certificates_are_judged_as_in_rust(offlin
 def test_admit_gives_rusts_verdicts_and_texts(offline: Offline) -> None:
     vectors = golden("fences")
     certificates, texts = {}, {}
-    for vector in vectors["certificates"]:
-        verifier = offline.trusting(bundle_for(vector["claims"]["fence"]["incarnation"]))
+    for vector, verifier in [(vector, offline.start()) for vector in vectors["certificates"]]:
+        trusting(verifier, bundle_for(vector["claims"]["fence"]["incarnation"]))
         certificates[vector["name"]] = verifier.verify(vector["token"], vectors["scope"])
         texts[vector["name"]] = vector["text"]
     for row in vectors["verdicts"]:
