@@ -81,7 +81,7 @@ def pooler_url(database_url: str) -> str:
 def database(request: pytest.FixtureRequest) -> Iterator[Database]:
     """Runs a test once for each driver, on a database with the tables `report` and `note`."""
     driver, _, pooled = request.param.partition(" ")
-    if driver in POSTGRES:
+    if driver not in SQLITE:
         url = request.getfixturevalue("pooler_url" if pooled else "database_url")
         admin = request.getfixturevalue("admin")
         yield Database(driver, url, lambda sql: admin.execute(sql).fetchall())

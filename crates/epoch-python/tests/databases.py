@@ -25,23 +25,26 @@ from support import IS_LONG
 
 POSTGRES = [
     "psycopg",
-    "psycopg-autocommit",
-    "psycopg-pipeline",
     "psycopg-async",
     "psycopg2",
     "asyncpg",
-    "asyncpg-pool",
     "django",
-    "sqlalchemy-psycopg2-connection",
     "sqlalchemy-psycopg-session",
-    "sqlalchemy-pg8000-binds",
     "sqlalchemy-asyncpg-connection",
-    "sqlalchemy-asyncpg-session",
 ]
+if IS_LONG:
+    POSTGRES += [
+        "psycopg-autocommit",
+        "psycopg-pipeline",
+        "asyncpg-pool",
+        "sqlalchemy-psycopg2-connection",
+        "sqlalchemy-pg8000-binds",
+        "sqlalchemy-asyncpg-session",
+    ]
 #: The drivers that are also tested through PgBouncer. Testing a few is enough: a pooler affects
 #: only prepared statements, and the low-level driver handles those, not the framework above it.
-POOLED = ["psycopg", "psycopg2", "asyncpg"]
-POOLED += ["psycopg-async", "sqlalchemy-psycopg-session"] if IS_LONG else []
+POOLED = ["psycopg", "asyncpg"]
+POOLED += ["psycopg2", "psycopg-async", "sqlalchemy-psycopg-session"] if IS_LONG else []
 SQLITE = [
     "sqlite3",
     "django-sqlite",

@@ -97,8 +97,6 @@ drills! {
     #[ignore = "too slow for core: run scripts/test all"]
     full_disk,
     #[ignore = "too slow for core: run scripts/test all"]
-    rolling_restart,
-    #[ignore = "too slow for core: run scripts/test all"]
     wiped_disks,
     #[ignore = "too slow for core: run scripts/test all"]
     key_rotated,
@@ -145,6 +143,8 @@ mod slow {
         rolled_back_cluster,
         #[ignore = "takes long: run scripts/test long"]
         old_backup_twice,
+        #[ignore = "takes long: run scripts/test long"]
+        rolling_restart,
         #[ignore = "takes long: run scripts/test long"]
         member_replaced,
         #[ignore = "takes long: run scripts/test long"]

@@ -49,82 +49,6 @@ async fn with_a_node_down_a_drill_says_so_and_changes_nothing() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test all"]
-async fn nodes_are_restarted_one_at_a_time_and_other_scopes_are_left_alone() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let others = grants::take(&cluster.leader_client().await?, "theirs", 3).await?;
-    // The restart command only records the request, and returns at once. This test then restarts
-    // the node.
-    let asked = cluster.path().join("asked");
-    let ask = format!("echo $DRILL_NODE $DRILL_HOST >> {}", asked.display());
-    let (mut command, _) = drill(
-        &cluster,
-        &["node-restart", "--restart-command", &ask, "-o", "json"],
-    )?;
-    let running = tokio::spawn(async move { run_long(&mut command).await });
-    let mut restarted = Vec::new();
-    for count in 1..=3 {
-        eventually!(fs::read_to_string(&asked)?.matches('\n').count() == count);
-        let lines = fs::read_to_string(&asked)?;
-        let last = lines
-            .lines()
-            .last()
-            .and_then(|it| it.strip_suffix(" 127.0.0.1"));
-        let id = last.unwrap_or_default().parse()?;
-        for id in cluster.ids() {
-            cluster
-                .client(id)?
-                .without_retries()
-                .get("/readyz", &[])
-                .await?
-                .ok_text()?;
-        }
-        if count == 1 {
-            // A node that only falls behind has not restarted, so the drill must not go on. The
-            // test sleeps, because the absence of a next step cannot be awaited.
-            cluster.pause(id)?;
-            sleep(Duration::from_millis(1_500)).await;
-            cluster.resume(id)?;
-            sleep(Duration::from_secs(4)).await;
-            assert_eq!(fs::read_to_string(&asked)?, lines);
-        }
-        cluster.terminate(id).await?;
-        cluster.start_node(id)?;
-        restarted.push(id);
-    }
-    let ran = running.await??;
-    ran.exits(0, &[])?;
-    ensure!(number(&ran.json()?["drills"][0]["figures"], "grants")? > 0);
-    assert_eq!(ran.json()?["drills"][0]["history"]["nodes"], 3);
-    restarted.sort_unstable();
-    assert_eq!(restarted, cluster.ids());
-    assert_eq!(
-        grants::held(&cluster.leader_client().await?, "").await?,
-        others
-    );
-
-    // A command that fails ends the run at the first node, and says why.
-    let fails = format!(
-        "echo x >> {}; echo no such unit >&2; exit 5",
-        asked.display()
-    );
-    let (mut command, out) = drill(
-        &cluster,
-        &["node-restart,queue-storm", "--restart-command", &fails],
-    )?;
-    let ran = run_long(&mut command).await?;
-    ran.exits(1, &["no further drill"])?;
-    ensure!(ran.stdout.contains("no such unit"), "{ran:?}");
-    ensure!(!out.join("queue-storm.jsonl").exists());
-    assert_eq!(fs::read_to_string(&asked)?.lines().count(), 4);
-    assert_eq!(
-        grants::held(&cluster.leader_client().await?, "").await?,
-        others
-    );
-    cluster.unharmed()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test all"]
 async fn an_interrupted_storm_closes_its_sessions_and_a_wrong_restart_is_named() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let leader = cluster.leader().await?;
@@ -186,6 +110,82 @@ async fn printed(cluster: &Cluster, more: &[&str]) -> Result<String> {
 
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test long"]
+    async fn nodes_are_restarted_one_at_a_time_and_other_scopes_are_left_alone() -> Result<()> {
+        let mut cluster = Cluster::start().await?;
+        let others = grants::take(&cluster.leader_client().await?, "theirs", 3).await?;
+        // The restart command only records the request, and returns at once. This test then restarts
+        // the node.
+        let asked = cluster.path().join("asked");
+        let ask = format!("echo $DRILL_NODE $DRILL_HOST >> {}", asked.display());
+        let (mut command, _) = drill(
+            &cluster,
+            &["node-restart", "--restart-command", &ask, "-o", "json"],
+        )?;
+        let running = tokio::spawn(async move { run_long(&mut command).await });
+        let mut restarted = Vec::new();
+        for count in 1..=3 {
+            eventually!(fs::read_to_string(&asked)?.matches('\n').count() == count);
+            let lines = fs::read_to_string(&asked)?;
+            let last = lines
+                .lines()
+                .last()
+                .and_then(|it| it.strip_suffix(" 127.0.0.1"));
+            let id = last.unwrap_or_default().parse()?;
+            for id in cluster.ids() {
+                cluster
+                    .client(id)?
+                    .without_retries()
+                    .get("/readyz", &[])
+                    .await?
+                    .ok_text()?;
+            }
+            if count == 1 {
+                // A node that only falls behind has not restarted, so the drill must not go on. The
+                // test sleeps, because the absence of a next step cannot be awaited.
+                cluster.pause(id)?;
+                sleep(Duration::from_millis(1_500)).await;
+                cluster.resume(id)?;
+                sleep(Duration::from_secs(4)).await;
+                assert_eq!(fs::read_to_string(&asked)?, lines);
+            }
+            cluster.terminate(id).await?;
+            cluster.start_node(id)?;
+            restarted.push(id);
+        }
+        let ran = running.await??;
+        ran.exits(0, &[])?;
+        ensure!(number(&ran.json()?["drills"][0]["figures"], "grants")? > 0);
+        assert_eq!(ran.json()?["drills"][0]["history"]["nodes"], 3);
+        restarted.sort_unstable();
+        assert_eq!(restarted, cluster.ids());
+        assert_eq!(
+            grants::held(&cluster.leader_client().await?, "").await?,
+            others
+        );
+
+        // A command that fails ends the run at the first node, and says why.
+        let fails = format!(
+            "echo x >> {}; echo no such unit >&2; exit 5",
+            asked.display()
+        );
+        let (mut command, out) = drill(
+            &cluster,
+            &["node-restart,queue-storm", "--restart-command", &fails],
+        )?;
+        let ran = run_long(&mut command).await?;
+        ran.exits(1, &["no further drill"])?;
+        ensure!(ran.stdout.contains("no such unit"), "{ran:?}");
+        ensure!(!out.join("queue-storm.jsonl").exists());
+        assert_eq!(fs::read_to_string(&asked)?.lines().count(), 4);
+        assert_eq!(
+            grants::held(&cluster.leader_client().await?, "").await?,
+            others
+        );
+        cluster.unharmed()
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test long"]

@@ -70,63 +70,6 @@ async fn accept_the_thief(hosts: &Hosts) -> Result<usize> {
     Ok(accepting)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "too slow for core: run scripts/test all"]
-async fn new_cas_shut_out_stolen_peer_and_server_keys_while_grants_go_on() -> Result<()> {
-    let mut hosts = Hosts::waiting(3).await?;
-    hosts.formed("").await?;
-    hosts.give_clients_the_ca()?;
-    let old_ca = hosts.read("clients.pem")?;
-    steal(&hosts)?;
-    assert_eq!(accept_the_thief(&hosts).await?, 3);
-
-    form_under_load(&hosts, "--new-ca peer").await?;
-    assert_eq!(accept_the_thief(&hosts).await?, 0);
-    check_new_keys(&hosts, "peer-key.pem")?;
-    // The nodes' own connections were opened with the old certificates, so they have ended too.
-    let has_closed = |host| anyhow::Ok(hosts.local.raw_log(host)?.contains("no longer trusted"));
-    eventually!(has_closed(1)? || has_closed(2)? || has_closed(3)?);
-
-    // The clients still have only the old CA, so no run may switch yet.
-    for more in ["--new-ca server", "--new-ca server", ""] {
-        let formed = form_under_load(&hosts, more).await?;
-        ensure!(
-            formed["tls_duties"]
-                .to_string()
-                .contains("--clients-have-ca")
-        );
-    }
-    hosts.give_clients_the_ca()?;
-    assert_eq!(
-        Certificate::parse_all(&hosts.read("clients.pem")?).count(),
-        2
-    );
-    let formed = form_under_load(&hosts, "--clients-have-ca").await?;
-    ensure!(array(&formed, "tls_duties")?.is_empty());
-    check_new_keys(&hosts, "server-key.pem")?;
-    hosts.give_clients_the_ca()?;
-    hosts.restart(2).await?;
-    assert_eq!(hosts.formed("--clients-have-ca").await?["changed"], false);
-    hosts.grant().await?;
-    until_healthy(&hosts).await?;
-
-    // Let host 1 serve with the stolen key. Only a client with the old file accepts it.
-    for name in ["server-key.pem", "server.pem"] {
-        let stolen = hosts.read(format!("stolen1/{name}"))?;
-        fs::write(hosts.local.folder(1).join("tls").join(name), stolen)?;
-    }
-    let [address, ..] = hosts.local.addresses(1)?;
-    let connect = async |ca: &str| {
-        let client = JsonClient::over_tls(&address, ca.as_bytes(), None)?;
-        client.get("/livez", &[]).await?.ok_text()
-    };
-    eventually!(connect(&old_ca).await.is_ok());
-    let new_ca = hosts.read("clients.pem")?;
-    assert_eq!(Certificate::parse_all(&new_ca).count(), 1);
-    ensure!(connect(&new_ca).await.is_err());
-    Ok(())
-}
-
 /// Gives host 1 a peer certificate that expires tomorrow, after a year.
 fn age_peer_certificate(hosts: &Hosts) -> Result<()> {
     const DAY: Duration = Duration::from_secs(86_400);
@@ -188,6 +131,64 @@ async fn an_expiring_peer_certificate_is_renewed_or_else_the_run_fails() -> Resu
 
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "takes long: run scripts/test long"]
+    async fn new_cas_shut_out_stolen_peer_and_server_keys_while_grants_go_on() -> Result<()> {
+        let mut hosts = Hosts::waiting(3).await?;
+        hosts.formed("").await?;
+        hosts.give_clients_the_ca()?;
+        let old_ca = hosts.read("clients.pem")?;
+        steal(&hosts)?;
+        assert_eq!(accept_the_thief(&hosts).await?, 3);
+
+        form_under_load(&hosts, "--new-ca peer").await?;
+        assert_eq!(accept_the_thief(&hosts).await?, 0);
+        check_new_keys(&hosts, "peer-key.pem")?;
+        // The nodes' own connections were opened with the old certificates, so they have ended too.
+        let has_closed =
+            |host| anyhow::Ok(hosts.local.raw_log(host)?.contains("no longer trusted"));
+        eventually!(has_closed(1)? || has_closed(2)? || has_closed(3)?);
+
+        // The clients still have only the old CA, so no run may switch yet.
+        for more in ["--new-ca server", "--new-ca server", ""] {
+            let formed = form_under_load(&hosts, more).await?;
+            ensure!(
+                formed["tls_duties"]
+                    .to_string()
+                    .contains("--clients-have-ca")
+            );
+        }
+        hosts.give_clients_the_ca()?;
+        assert_eq!(
+            Certificate::parse_all(&hosts.read("clients.pem")?).count(),
+            2
+        );
+        let formed = form_under_load(&hosts, "--clients-have-ca").await?;
+        ensure!(array(&formed, "tls_duties")?.is_empty());
+        check_new_keys(&hosts, "server-key.pem")?;
+        hosts.give_clients_the_ca()?;
+        hosts.restart(2).await?;
+        assert_eq!(hosts.formed("--clients-have-ca").await?["changed"], false);
+        hosts.grant().await?;
+        until_healthy(&hosts).await?;
+
+        // Let host 1 serve with the stolen key. Only a client with the old file accepts it.
+        for name in ["server-key.pem", "server.pem"] {
+            let stolen = hosts.read(format!("stolen1/{name}"))?;
+            fs::write(hosts.local.folder(1).join("tls").join(name), stolen)?;
+        }
+        let [address, ..] = hosts.local.addresses(1)?;
+        let connect = async |ca: &str| {
+            let client = JsonClient::over_tls(&address, ca.as_bytes(), None)?;
+            client.get("/livez", &[]).await?.ok_text()
+        };
+        eventually!(connect(&old_ca).await.is_ok());
+        let new_ca = hosts.read("clients.pem")?;
+        assert_eq!(Certificate::parse_all(&new_ca).count(), 1);
+        ensure!(connect(&new_ca).await.is_err());
+        Ok(())
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "takes long: run scripts/test long"]
