@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The parts of the tier long. Each must end within an hour on two cores, with its builds.
 
-PARTS=(simulation soak cluster drills resources clients release upgrade oldest newest libraries packages)
+PARTS=(simulation soak cluster drills resources clients release upgrade oldest newest libraries packages chart)
 
 # The tests that `all` leaves out are in these modules.
 LONG='test(/\b(slow|optimised|packages)::/)'
@@ -20,6 +20,7 @@ long_tests_of() {
     done <<'END'
 simulation package(/^epochd-(machine|store|simulation)$/)
 packages   test(/packages::installation$/)
+chart      test(/packages::chart$/)
 libraries  test(/\bpackages::/)
 upgrade    test(/(last|the)_release|::an_upgrade_/)
 release    test(/\boptimised::/)

@@ -7,9 +7,11 @@ source "$checkout/scripts/lib/tools.sh"
 source "$checkout/crates/epochd/packaging/common.sh"
 source "$checkout/crates/epochd/packaging/toolchain.sh"
 
-PARTS=(archive debian hosts container kubernetes manifests identity)
+USUAL_PARTS=(archive debian hosts container manifests identity)
+# chart.sh runs the last one.
+PARTS=("${USUAL_PARTS[@]}" kubernetes)
 
-IFS=', ' read -ra parts <<<"${EPOCHD_PARTS:-${PARTS[*]}}"
+IFS=', ' read -ra parts <<<"${EPOCHD_PARTS:-${USUAL_PARTS[*]}}"
 for part in "${parts[@]}"; do
     is_among "$part" "${PARTS[@]}" || fail "EPOCHD_PARTS: '$part' is none of ${PARTS[*]}" 2
 done

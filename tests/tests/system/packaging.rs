@@ -1,4 +1,4 @@
-//! This file has the package checks that take only seconds. `scripts/test long-packages` installs the
+//! This file has the package checks that take only seconds. The tier `long` installs the
 //! packages for real, with the shell scripts in `packaging/`.
 
 mod chart;

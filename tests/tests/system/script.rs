@@ -53,6 +53,8 @@ mod packages {
     use super::*;
 
     scripts! {
+        #[ignore = "needs root and tools (python, kubernetes, helm): run scripts/test long"]
+        chart,
         #[ignore = "takes long: run scripts/test long"]
         crates,
         #[ignore = "needs root and tools (python, kubernetes, helm, compose): run scripts/test long"]

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# The common start of each part of `scripts/test long-packages`. A part runs as process 1 of its own namespaces.
+# The common start of each part of tests/scripts/installation.sh. A part runs as process 1 of its own namespaces.
 set -Eeuo pipefail
 trap 'echo "FAILED at ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND" >&2' ERR
-(($$ == 1)) || { echo "run this through scripts/test long-packages" >&2 && exit 2; }
+(($$ == 1)) || { echo "run this through scripts/test long-packages long-chart" >&2 && exit 2; }
 : "${checkout:?}"
 
 ip link set lo up
