@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { AsyncResource } from 'node:async_hooks';
 import { randomUUID } from 'node:crypto';
+import { readFile } from 'node:fs/promises';
 import { test } from 'node:test';
 import { Annotation, Command, interrupt, START, StateGraph } from '@langchain/langgraph';
 import { emptyCheckpoint } from '@langchain/langgraph-checkpoint';
@@ -234,8 +235,9 @@ test('each grant reaches its own branches, subgraphs, streams and interrupts', a
 test("LangGraph's validation suite passes", { skip: !IS_LONG && 'runs with EPOCHD_LONG=1' }, async (t) => {
   const options = ['--globals', '--no-cache', '--reporter=json', '--testTimeout=60000', '--hookTimeout=60000'];
   const args = ['node_modules/vitest/vitest.mjs', 'run', 'validation.spec.js', ...options];
-  const { stdout } = await run(process.execPath, args, { env, maxBuffer: 1 << 26 });
-  const report = JSON.parse(stdout) as { numTotalTests: number; numPassedTests: number };
+  await run(process.execPath, [...args, '--outputFile=validation.json'], { env });
+  const written = await readFile('validation.json', 'utf8');
+  const report = JSON.parse(written) as { numTotalTests: number; numPassedTests: number };
   t.diagnostic(`${report.numPassedTests} of ${report.numTotalTests} tests passed`);
   assert.ok(report.numPassedTests > 0 && report.numPassedTests === report.numTotalTests);
 });
