@@ -30,6 +30,7 @@ POSTGRES = [
     "asyncpg",
     "django",
     "sqlalchemy-psycopg-session",
+    "sqlalchemy-pg8000-binds",
     "sqlalchemy-asyncpg-connection",
 ]
 if IS_LONG:
@@ -38,7 +39,6 @@ if IS_LONG:
         "psycopg-pipeline",
         "asyncpg-pool",
         "sqlalchemy-psycopg2-connection",
-        "sqlalchemy-pg8000-binds",
         "sqlalchemy-asyncpg-session",
     ]
 #: The drivers that are also tested through PgBouncer. Testing a few is enough: a pooler affects

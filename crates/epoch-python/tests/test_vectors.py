@@ -124,19 +124,20 @@ def test_a_scenario_ends_as_it_does_in_rust(
 
 def test_certificates_are_accepted_or_refused_in_rusts_words(offline: Offline) -> None:
     vectors = golden("certificates")
-    plain, named, verifier = (
-        offline.start(audience=it) for it in (None, vectors["audience"], None)
-    )
+    plain = offline.start()
+    named = offline.start(audience=vectors["audience"])
+    refusing = offline.start()
     trusting(plain)
     trusting(named)
     for vector in vectors["valid"]:
         claims, fence = vector["claims"], vector["claims"]["fence"]
-        it = (named if "aud" in claims else plain).verify(vector["token"], fence["scope"])
+        verifier = named if "aud" in claims else plain
+        it = verifier.verify(vector["token"], fence["scope"])
         assert (it.holder, it.epoch) == (claims.get("sub"), fence["epoch"])
-    trusting(verifier, bundle_for(fence["incarnation"]))
+    trusting(refusing, bundle_for(fence["incarnation"]))
     for vector in vectors["invalid"]:
         with pytest.raises(epochd.CertificateInvalid) as refused:
-            verifier.verify(vector["token"], fence["scope"])
+            refusing.verify(vector["token"], fence["scope"])
         assert vector["error"] in refused.value.http.problem["detail"]
 
 
@@ -164,7 +165,8 @@ def test_bundles_statements_and_quorum_certificates_are_judged_as_in_rust(offlin
 def test_admit_gives_rusts_verdicts_and_texts(offline: Offline) -> None:
     vectors = golden("fences")
     certificates, texts = {}, {}
-    for vector, verifier in [(vector, offline.start()) for vector in vectors["certificates"]]:
+    started = [(vector, offline.start()) for vector in vectors["certificates"]]
+    for vector, verifier in started:
         trusting(verifier, bundle_for(vector["claims"]["fence"]["incarnation"]))
         certificates[vector["name"]] = verifier.verify(vector["token"], vectors["scope"])
         texts[vector["name"]] = vector["text"]

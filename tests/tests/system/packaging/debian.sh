@@ -61,7 +61,7 @@ same "$(inside stat -c '%U %a' /var/lib/epochd)" 'epochd 700'
 same "$(cd root && find root var -name root-key.json -o -name seed.json | paste -sd ' ')" \
     'root/epochd-keys/root-key.json var/lib/epochd/seed.json'
 # The unit's confinement must not break a feature. The node logs whatever it is denied, so check its log.
-# The refusal of the stranger's backup above is a warning too.
+# Skip the warning that the refused backup above has caused.
 inside journalctl --unit epochd --output cat | grep -vF '"reason":"UNAUTHENTICATED"' >journal.log
 grep -q '"message":"up"' journal.log
 same "$(grep -E '"WARN"|"ERROR"|os error' journal.log || echo none)" none
