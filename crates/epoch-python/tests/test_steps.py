@@ -9,6 +9,7 @@ import json
 import uuid
 from contextlib import ExitStack, suppress
 from contextvars import Context
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -238,17 +239,18 @@ def test_a_retry_ends_the_transaction_of_a_stalled_step(
 
 
 def delay_notice(monkeypatch: pytest.MonkeyPatch, g: epochd.Grant, certificate: str) -> None:
-    """Makes a step present an old certificate until it follows, as if the notice came late."""
+    """Makes a step present an old certificate until it asks the cluster, as after a late notice."""
     lease, epoch = g._lease, g._lease.first_epoch
-    follow = lease.follow
 
-    def follow_late(refused_epoch: int) -> Any:
+    def ask_late(call: str, argument: object) -> Any:
         monkeypatch.undo()
-        return follow(refused_epoch)
+        return getattr(lease, call)(argument)
 
     monkeypatch.setattr(lease, "certificate", lambda: certificate)
     monkeypatch.setattr(lease, "rank", lambda: (g.incarnation, epoch))
-    monkeypatch.setattr(lease, "follow", follow_late)
+    monkeypatch.setattr(lease, "follow", partial(ask_late, "follow"))
+    # A server that has just started sends a challenge, and the answer has the new epoch.
+    monkeypatch.setattr(lease, "answer", partial(ask_late, "answer"))
 
 
 @in_event_loop
