@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The parts of the tier long. Each must end within an hour on two cores, with its builds.
 
-PARTS=(simulation soak cluster drills resources clients release upgrade oldest newest libraries packages chart)
+PARTS=(simulation soak load jobs cluster drills resources clients release upgrade oldest newest libraries packages chart)
 
 # The tests that `all` leaves out are in these modules.
 LONG='test(/\b(slow|optimised|packages)::/)'
@@ -37,12 +37,13 @@ repeated_tests_of() {
     case $1 in
     simulation) echo 'binary(epochd_simulation) | binary(epochd_store) & test(/::(damage|crashes)::/)
         | binary(epochd_machine) & test(::promises::)' ;;
-    soak) echo 'binary(alone) | binary(epochd_consensus) & test(::traces::)
+    soak) echo 'binary(epochd_consensus) & test(::traces::)
         | binary(epoch_gateway) & test(/^simulation::.*each_/)
         | binary(system) & (
-            test(/^(alive|damage|openapi|proxies|audit::witness|drills::check|gateway::load|identity::leases)::/)
-          | test(/^(drills::\w+$|drills::lock::a_second_|git::late::|objects::.*late_write|script::browser)/)
-          | test(/^(storage::.*churned|watch::every_watch|workflows::the_guides_jobs)/))' ;;
+            test(/^(damage|openapi|audit::witness|drills::check|gateway::load|identity::leases)::/)
+          | test(/^(drills::\w+$|drills::lock::a_second_|git::late::|objects::.*late_write|script::browser)/))' ;;
+    load) echo 'binary(alone) | binary(system) & test(/^(alive::|proxies::|storage::.*churned|watch::every_watch)/)' ;;
+    jobs) echo 'binary(system) & test(/^workflows::the_guides_jobs/)' ;;
     oldest) echo "binary(system) & ($BY_VERSION | test(/^run::/))" ;;
     newest) echo "binary(system) & $BY_VERSION" ;;
     *) echo 'none()' ;;
@@ -67,7 +68,7 @@ run_part() {
         local build=(--cargo-profile long "${OPTIMISED_CRATES[@]/#/--package=}" --lib --test model)
         run_tests "$tier, EPOCH_SEED=$EPOCH_SEED"
         ;;
-    long-soak)
+    long-soak | long-load | long-jobs)
         use_many_draws
         run_tests "$tier, EPOCH_SEED=$EPOCH_SEED"
         ;;
