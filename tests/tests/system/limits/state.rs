@@ -269,23 +269,32 @@ mod optimised {
         let mut rig = Rig::on(cluster, &[]).await?;
         let client = &rig.client.clone();
         let session_id = scale::open(client, "tenant").await?;
-        let put = PutRecordRequest {
-            scope: "large".to_owned(),
-            epoch: scale::acquire(client, "large", &session_id, 1).await?,
-            session_id,
-            value: vec![7; 4_096],
-            ..PutRecordRequest::default()
+        // Each writer has a grant of its own. Writes under one grant take turns, and would make only
+        // small log entries.
+        let write = async |number: u64, times| {
+            let scope = format!("large/{number}");
+            let put = PutRecordRequest {
+                epoch: scale::acquire(client, &scope, &session_id, number + 1).await?,
+                scope,
+                session_id: session_id.clone(),
+                value: vec![7; 4_096],
+                ..PutRecordRequest::default()
+            };
+            for_each(times, 1, async |_| {
+                Ok(client.record_put(put.clone()).await?)
+            })
+            .await
         };
-        for_each(LOG_MIB * 256, 64, async |_| {
-            Ok(client.record_put(put.clone()).await?)
-        })
-        .await?;
+        for_each(64, 64, async |number| write(number, LOG_MIB * 4).await).await?;
         let before = written_mib(&rig.cluster).await?;
+        // Check that bytes to peers are counted. The three nodes' files account for only six times
+        // the log, because each is written first with zeros, and then with entries.
+        ensure!(before > 7 * LOG_MIB, "only {before} MiB were counted");
         rig.change_leader().await?;
-        client.record_put(put).await?;
+        write(64, 1).await?;
         let sent = written_mib(&rig.cluster).await? - before;
         rig.passed(&format!("that has taken {sent} MiB")).await?;
-        ensure!((1..LOG_MIB / 4).contains(&sent), "{sent} MiB were sent");
+        ensure!(sent < LOG_MIB / 4, "{sent} MiB were sent");
         rig.cluster.unharmed()
     }
 
