@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [simulation, soak, load, jobs, cluster, drills, resources, clients, release, upgrade, oldest, newest, libraries, packages, chart]
+        part: [simulation, soak, load, jobs, cluster, drills, resources, clients, release, state, upgrade, oldest, newest, libraries, packages, chart]
     runs-on: ubuntu-24.04
     # Some tools come from Debian, and the packages' tests boot containers of their own.
     container:

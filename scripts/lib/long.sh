@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The parts of the tier long. Each must end within an hour on two cores, with its builds.
 
-PARTS=(simulation soak load jobs cluster drills resources clients release upgrade oldest newest libraries packages chart)
+PARTS=(simulation soak load jobs cluster drills resources clients release state upgrade oldest newest libraries packages chart)
 
 # The tests that `all` leaves out are in these modules.
 LONG='test(/\b(slow|optimised|packages)::/)'
@@ -23,6 +23,7 @@ packages   test(/packages::installation$/)
 chart      test(/packages::chart$/)
 libraries  test(/\bpackages::/)
 upgrade    test(/(last|the)_release|::an_upgrade_/)
+state      test(/^limits::state::/)
 release    test(/\boptimised::/)
 resources  test(/^(conformance|drills::(mistakes|resource)|gateway|git|objects|paging|postgres)::/)
 drills     test(/^drills::/)
