@@ -245,6 +245,11 @@ class Lease:
         if loss is not None:
             raise loss
 
+    def reveal_loss(self) -> None:
+        """Like `check`, but also raises a loss that `epochd.testing` has hidden from the block."""
+        self._session.make_aware()
+        self.check()
+
     def explain(self, loss: GrantLost) -> None:
         self._session.explain(loss)
 

@@ -162,7 +162,7 @@ async def _write(lease: Lease, write: RecordWrite) -> RecordChange:
             lease.explain(error)
             lease.lose(error)
         else:
-            lease.check()
+            lease.reveal_loss()
         raise
 
 
