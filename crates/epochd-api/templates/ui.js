@@ -99,6 +99,8 @@ function showState(why) {
 /** Loads the page again, for whoever is signed in now. The old content goes first, in case the node is slow. */
 function startOver() {
   disconnect();
+  // The node and another window both report a sign-out. A second reload during the first can crash Chromium's tab.
+  if (content.hidden) return;
   content.hidden = true;
   location.reload();
 }

@@ -26,8 +26,16 @@ export async function signInSteps(cluster: Cluster): Promise<void> {
     const cookie = (await profile.cookies()).map(({ name, value }) => `${name}=${value}`).join('; ');
     const status = async () => (await fetch(url, { headers: { cookie } })).status;
     assert.equal(await status(), 200);
-    await signOut(page);
-    for (const other of [live, paused]) await other.getByLabel('Token').waitFor();
+    // The live window hears of the sign-out twice. Hold its reload back until the paused window has heard of it.
+    const pausedIsOut = paused.getByLabel('Token').waitFor();
+    let reloads = 0;
+    await live.route(url, async (route) => {
+      reloads++;
+      await Promise.allSettled([pausedIsOut]);
+      await route.continue();
+    });
+    await Promise.all([signOut(page), pausedIsOut, live.getByLabel('Token').waitFor()]);
+    assert.equal(reloads, 1);
     assert.equal(await status(), 401);
     assert.deepEqual(await profile.cookies(), []);
     await profile.close();
