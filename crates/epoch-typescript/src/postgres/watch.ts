@@ -9,6 +9,13 @@ const LEADING_COMMENTS = /^(\s|--.*|\/\*[^]*?\*\/)*/;
 const SAVEPOINT = /^(savepoint|release|rollback(\s+(work|transaction))?\s+to)\b/i;
 const ENDING = /^(commit|end|rollback|abort|prepare\s+transaction)\b/i;
 
+/** Whether `sql` is a statement of the guard, and `previous`, which was sent just before it, ends the transaction. */
+export function isBehindEnd(sql: string, previous: string): boolean {
+  if (!sql.startsWith(OWN) || previous.startsWith(OWN)) return false;
+  const command = previous.replace(LEADING_COMMENTS, '');
+  return ENDING.test(command) && !SAVEPOINT.test(command);
+}
+
 const watches = new WeakMap<object, Watch>();
 
 export class Watch implements Observer {

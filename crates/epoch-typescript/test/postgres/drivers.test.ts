@@ -126,6 +126,18 @@ onEach('mistakes store nothing: no await, no transaction, a caught SQL error', a
   assert.deepEqual([await row.stored(), await row.fence()], [[], []]);
 });
 
+test('postgres3: the guard sends nothing behind a COMMIT, where PgBouncer would drop the answer', async (t) => {
+  const { default: postgres } = await import('postgres3');
+  const sent: string[] = [];
+  const sql = postgres(server.url(), { max: 1, debug: (_, text) => sent.push(text) });
+  t.after(() => sql.end({ timeout: 0 }));
+  await using g = await client.grant(subject().scope);
+  let forgotten: Promise<unknown> = Promise.resolve();
+  await assert.rejects(sql.begin((tx) => void (forgotten = g.admit(tx as never).catch(String))));
+  assert.match(String(await forgotten), /ended before the guard had answered/);
+  assert.equal(sent.at(-1), 'commit');
+});
+
 alsoOnOrms('scopes that are admitted at once are kept until the commit, after their blocks', async (db, row) => {
   const rows = [row, subject()];
   await db.begin(async (tx) => {

@@ -5,9 +5,13 @@
 import type { UsageError } from '../../errors.js';
 import { missingPart } from '../../private-parts.js';
 import { sqlState } from '../failures.js';
+import { EndedEarly } from '../guard.js';
+import { isBehindEnd } from '../watch.js';
 import { replaceMethod } from './driver.js';
 
 export interface Statement3 {
+  /** The statement's text, in the pieces between its values. */
+  strings: string[];
   /** Sends a statement. The pool, each transaction and each savepoint have their own handler. */
   handler: (statement: Statement3) => void;
   /** The connection's state, which all its statements share. Each new session sets `pid`. */
@@ -62,6 +66,7 @@ class Shield {
   readonly #lostHandlers = new WeakSet<object>();
   #error: Error | undefined;
   #use: Use | undefined;
+  #lastSent = '';
 
   constructor(
     private readonly connection: Connection3,
@@ -73,6 +78,15 @@ class Shield {
         statement.reject(this.#error);
         return true;
       }
+      const text = statement.strings[0] ?? '';
+      // The driver would send it without waiting for the COMMIT's answer. PgBouncer 1.18 gives up the server at that
+      // answer, and the connection would then wait forever.
+      if (isBehindEnd(text, this.#lastSent)) {
+        statement.reject(new EndedEarly());
+        connection.reserved?.();
+        return true;
+      }
+      this.#lastSent = text;
       if (this.#use?.sendNext === connection.reserved) this.#follow(this.#use, statement);
       return execute(statement);
     };

@@ -36,7 +36,6 @@ type Rows = object[] & { count?: number | null };
 interface Statement extends Promise<Rows>, Statement3 {
   raw(): Statement;
   execute(): Statement;
-  strings: string[];
   resolve(rows: object[]): void;
   connection?: { lease?: Lease4 | null };
 }
