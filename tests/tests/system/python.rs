@@ -167,10 +167,10 @@ async fn guards_in_the_process_honour_a_max_future_statement() -> Result<()> {
     cluster.unharmed()
 }
 
-/// Runs pytest tests that start, copy and stop their own PostgreSQL servers.
+/// Runs pytest tests that start, copy and stop their own PostgreSQL servers. The cluster has one
+/// node, because so many busy backends can starve several until they lose their leader.
 async fn run_unattended(tests: &str) -> Result<()> {
-    let cluster = Cluster::start_with(&["--heartbeat-ms", "200", "--election-ms", "1000"]);
-    let mut cluster = cluster.await?;
+    let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let mut python = Python::of(&cluster)?;
     let pin = cluster.pin()?.to_string();
     python.command.env("EPOCHD_TEST_PIN", pin);
