@@ -168,7 +168,7 @@ async fn guards_in_the_process_honour_a_max_future_statement() -> Result<()> {
 }
 
 /// Runs pytest tests that start, copy and stop their own PostgreSQL servers. The cluster has one
-/// node, because so many busy backends can starve several until they lose their leader.
+/// node, because the busy backends can starve a larger cluster until it loses its leader.
 async fn run_unattended(tests: &str) -> Result<()> {
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let mut python = Python::of(&cluster)?;

@@ -79,8 +79,8 @@ class Shield {
         return true;
       }
       const text = statement.strings[0] ?? '';
-      // The driver would send it without waiting for the COMMIT's answer. PgBouncer 1.18 gives up the server at that
-      // answer, and the connection would then wait forever.
+      // Refuse a guard statement that follows a COMMIT. The driver would pipeline the two, and PgBouncer 1.18
+      // releases the server at the COMMIT's answer. The connection would then wait forever.
       if (isBehindEnd(text, this.#lastSent)) {
         statement.reject(new EndedEarly());
         connection.reserved?.();
