@@ -92,7 +92,7 @@
 //! | Other signed texts | Operators' statements (`statement.rs`), nodes' offers of new keys (`key_offer.rs`), and their proofs of a quorum (`quorum_proof.rs`). |
 //! | Proof of possession | `proof.rs` verifies a proof, and `proof/replay.rs` refuses its second use. `thumbprint.rs` reads the holder's public key. |
 //! | Keys | `keys.rs` has public keys and key sets, and `small_order.rs` the keys that never verify. Private keys need the feature `sign`: a node's (`sign.rs`), a holder's (`holder_key.rs`), and the root key with its file (`root_key.rs`). |
-//! | Ids and names | Epochs, ids and log positions (`id.rs`); the time in an epoch (`epoch_time.rs`); what a scope, holder or principal may be called (`name.rs`); session ids (`session_id.rs`); a task's attempts and their shared intent (`task.rs`); the digest of a session's grants (`grants_digest.rs`); the handle of a grant that spans steps (`grant_handle.rs`). |
+//! | Ids and names | Epochs, ids and log positions (`id.rs`); the time in an epoch (`epoch_time.rs`); what a scope, holder or principal may be called (`name.rs`); a set of scopes (`scope_set.rs`); session ids (`session_id.rs`); a task's attempts and their shared intent (`task.rs`); the digest of a session's grants (`grants_digest.rs`); the handle of a grant that spans steps (`grant_handle.rs`). |
 //! | Error reasons | `reason.rs` lists the reasons of the whole system. A new reason also needs its codes in `epoch-proto`. |
 //! | Parsing | `jws.rs` parses all signed texts, `json.rs` refuses duplicate keys, and `fields.rs` reads typed members. `encoding.rs` has base64url and SHA-256, and `text.rs` reads text input. |
 //! | Locks | `sync.rs` |
@@ -138,6 +138,7 @@ mod reason;
 mod refusal;
 #[cfg(any(test, feature = "sign"))]
 mod root_key;
+mod scope_set;
 mod session_id;
 #[cfg(any(test, feature = "sign"))]
 mod sign;
@@ -195,6 +196,7 @@ pub use proof::{
 };
 pub use reason::Reason;
 pub use refusal::Refusal;
+pub use scope_set::{SCOPE_SET_MAX, ScopeSet, ScopeSetError};
 pub use session_id::{GrantHash, SessionHash, SessionId};
 #[cfg(any(test, feature = "sign"))]
 pub use sign::SigningKeyError;

@@ -9,7 +9,7 @@
 //! | Errors | `status.rs` maps reasons to gRPC and HTTP codes. |
 //! | Health | `health.rs` turns a status into the verdict and findings of the node's page, its metrics and `epochctl status`. The findings (`health/finding.rs`) are about members (`health/nodes.rs`), slow disks and links (`health/pace.rs`), clocks (`health/clocks.rs`), signing keys (`health/keys.rs`), the room for records (`health/records.rs`) and for tasks (`health/tasks.rs`), the room on disks (`health/space.rs`), backups (`health/backups.rs`), and certificates and tokens that expire (`health/expiry.rs`). `health/tolerance.rs` counts the tolerated failures, and `health/stopping.rs` decides whether one node may stop. |
 //! | Calls | `batch.rs` lists the RPCs that may be batched. `cluster_name.rs` is the header that names a cluster. `unary.rs` calls an RPC with encoded bytes, and `codec.rs` has the codecs. |
-//! | Values in JSON and settings | Durations (`duration.rs`), sizes (`size.rs`), bytes (`base64url.rs`), and quoted numbers and `null` (`json.rs`). |
+//! | Values in JSON and settings | Durations (`duration.rs`), sizes (`size.rs`), bytes (`base64url.rs`), and quoted numbers and `null` (`json.rs`). `scope_set.rs` converts a set of scopes. |
 //!
 //! A new RPC goes into a new service, because a new method would break those who implement a
 //! released service's trait. To batch an RPC that is safe to repeat, add its line to `batch.rs`,
@@ -18,6 +18,7 @@
 mod cluster_name;
 pub mod duration;
 mod json;
+mod scope_set;
 mod size;
 mod status;
 

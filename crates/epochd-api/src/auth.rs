@@ -4,3 +4,4 @@ pub(crate) mod access;
 pub(crate) mod credential;
 pub(crate) mod login;
 pub(crate) mod needs;
+pub(crate) mod visible;

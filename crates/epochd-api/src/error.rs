@@ -66,8 +66,12 @@ impl ApiError {
 
     /// Returns the name of the request's field that is at fault, if there is one.
     pub(crate) fn faulty_field(&self) -> Option<&str> {
-        let detail = self.details.iter().find(|(name, _)| name == "field");
-        detail.map(|(_, field)| field.as_str())
+        self.detail("field")
+    }
+
+    pub(crate) fn detail(&self, name: &str) -> Option<&str> {
+        let detail = self.details.iter().find(|(other, _)| other == name);
+        detail.map(|(_, value)| value.as_str())
     }
 
     pub(crate) fn not_leader() -> Self {

@@ -6,6 +6,7 @@ pub(crate) mod addresses;
 pub(crate) mod certify;
 pub(crate) mod cluster;
 pub(crate) mod first_acquire;
+mod formats;
 pub(crate) mod grants;
 pub(crate) mod history;
 pub(crate) mod identity;

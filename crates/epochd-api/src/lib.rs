@@ -22,14 +22,14 @@
 //! | | `handlers/tasks.rs`, `handlers/steps.rs` | What an attempt adds to an open; reading and clearing a task; resuming a run's grant. |
 //! | | `handlers/losses.rs`, `handlers/notified.rs` | The loss streams over HTTP; who gets a keepalive stream's notices. |
 //! | | `handlers/records.rs`, `handlers/watches.rs`, `handlers/history.rs` | Records; watches; the history of grants. |
-//! | | `handlers/first_acquire.rs` | The acquire that an Open can carry. |
+//! | | `handlers/first_acquire.rs`, `handlers/formats.rs` | The acquire that an Open can carry; refusing what the cluster's format lacks. |
 //! | | `handlers/rollback.rs` | The alarm when a caller's certificate proves a rollback. |
 //! | Operators' calls | `handlers/cluster.rs`, `handlers/members.rs` | Status, leader transfer, format, audit and backup; membership. |
 //! | | `handlers/addresses.rs` | Changing a member's addresses. |
 //! | | `handlers/permissions.rs`, `handlers/identity.rs`, `handlers/lockout.rs` | Permissions, tokens and limits; rules for outside JWTs; refusing to lock everyone out. |
 //! | | `handlers/trust.rs` | Trust bundles, signing keys and statements. |
 //! | The web page | `ui.rs`, `ui/` | The page `/ui` for operators. `ui.rs` lists its files. |
-//! | Callers | `auth/credential.rs`, `auth/login.rs`, `auth/needs.rs`, `auth/access.rs` | A token or certificate; its principal; what a call requires; the permission check. |
+//! | Callers | `auth/credential.rs`, `auth/login.rs`, `auth/needs.rs`, `auth/access.rs`, `auth/visible.rs` | A token or certificate; its principal; what a call requires; the permission check; the scopes that a caller may read. |
 //! | Transport | `transport/dispatch.rs`, `transport/routers.rs`, `transport/call.rs` | What each of the three listeners serves; their HTTP routers; the types of a call. |
 //! | | `transport/origin.rs` | Refusing what a browser sends for another site's page. |
 //! | | `transport/unary.rs`, `transport/grpc.rs` | Running a handler for any transport; the gRPC form of the RPCs. |

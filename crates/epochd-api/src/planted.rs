@@ -11,16 +11,15 @@ use epochd_node::Node;
 /// Plants `Bug::RetryReissues`: the retry of a granted acquire gets a new epoch.
 pub(crate) fn retry(mut acquire: Acquire, node: &Node) -> Acquire {
     let Acquire {
-        scope,
+        wanted,
         session,
         request_id,
         terms,
         ..
     } = &acquire;
-    if let Ok(RequestStatus::Granted(_)) =
-        node.state
-            .read()
-            .request(scope, session, *request_id, terms)
+    let state = node.state.read();
+    if let Some(wanted) = state.resolve(wanted)
+        && let Ok(RequestStatus::Granted(_)) = state.request(&wanted, session, *request_id, terms)
         && let Ok(unused) = RequestId::new(request_id.get() + 1_000_000)
     {
         acquire.request_id = unused;

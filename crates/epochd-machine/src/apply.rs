@@ -80,12 +80,13 @@ pub fn apply(
 }
 
 /// Removes the rows that replicated time has made obsolete. These are the rows of free scopes, of
-/// tasks, of recent Open requests, and of records and intents that have ended.
+/// tasks, of recent Open requests, of idle sets, and of records and intents that have ended.
 fn forget_old_rows(state: &mut State, most: usize) {
     state.forget_records(most);
     state.forget_older_intents(most);
     state.forget_old_tasks(most);
     state.forget_old_opens(most);
+    state.forget_idle_sets(most);
     for _ in 0..most {
         let oldest = state.rows.scopes.index.free.first();
         let passed = oldest.filter(|(epoch, _)| epoch_rule::forgettable(*epoch, state.now_ms));

@@ -92,7 +92,7 @@ impl From<&Command> for EncodedCommand {
             bytes: alone.encode_to_vec(),
             format: command.format(),
             weight: command.weight(),
-            scope_count: command.scopes().len().max(1),
+            scope_count: command.scope_count(),
         }
     }
 }

@@ -22,9 +22,14 @@ pub(crate) trait CommandKind {
         &[]
     }
 
+    /// How many scopes the command asks for, or as many as would take the same work; at least 1.
+    fn scope_count(&self) -> usize {
+        self.scopes().len().max(1)
+    }
+
     /// Roughly how many grants the command can make or end.
     fn weight(&self) -> usize {
-        self.scopes().len().max(1)
+        self.scope_count()
     }
 }
 
@@ -56,6 +61,10 @@ macro_rules! commands {
 
             pub(crate) fn scopes(&self) -> &[epoch_core::Scope] {
                 match self { $(Self::$kind(command) => command.scopes(),)* }
+            }
+
+            pub(crate) fn scope_count(&self) -> usize {
+                match self { $(Self::$kind(command) => command.scope_count(),)* }
             }
 
             pub(crate) fn weight(&self) -> usize {

@@ -1,10 +1,10 @@
 //! Applying a log entry produces these events. They drive the leader's leases and timers, the
 //! watches and the metrics.
 
-use epoch_core::{AttemptNumber, Cursor, Epoch, Holder, RequestId, Scope, SessionId};
+use epoch_core::{AttemptNumber, Cursor, Epoch, Holder, Principal, RequestId, Scope, SessionId};
 use epochd_history::{Block, Cause};
 
-use crate::{LockDelay, SessionKey, Ttl, Wait};
+use crate::{LockDelay, Metadata, SessionKey, Ttl, Wait, Wanted};
 
 /// One change of the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,10 +35,10 @@ pub enum StateEvent {
     Grant(GrantEvent),
     /// The history's leaves for all of a batch's grant events.
     Logged(Vec<Block>),
-    /// An acquire waits in its scope's queue.
+    /// An acquire waits in a queue.
     WaitBegun {
-        /// The scope.
-        scope: Scope,
+        /// What it waits for.
+        wanted: Wanted,
         /// The waiting session.
         session: SessionKey,
         /// The id of the acquire.
@@ -48,14 +48,18 @@ pub enum StateEvent {
     },
     /// An acquire has left its queue.
     WaitEnded {
-        /// The scope.
-        scope: Scope,
+        /// What it waited for.
+        wanted: Wanted,
         /// The waiting session.
         session: SessionKey,
+        /// That session's principal.
+        principal: Option<Principal>,
         /// The id of the acquire.
         request_id: RequestId,
         /// Why the wait ended.
         end: WaitEnd,
+        /// How long it lasted, unless it began before [`Rule::WAIT_TIMES`](crate::Rule::WAIT_TIMES).
+        waited_ms: Option<u64>,
     },
     /// A lock delay has started.
     DelayBegun {
@@ -110,6 +114,10 @@ pub struct GrantEvent {
     pub request_id: Option<RequestId>,
     /// The new holder, or the holder that lost the grant.
     pub who: Option<(Holder, SessionId)>,
+    /// The metadata of the grant of `who`.
+    pub metadata: Metadata,
+    /// The principal that had the grant that ended.
+    pub ended_for: Option<Principal>,
     /// The session that transferred the grant.
     pub from: Option<SessionKey>,
 }

@@ -5,10 +5,11 @@
 //! | Subject | File | Holds |
 //! | --- | --- | --- |
 //! | The schema | `lib.rs` | The lists of all kinds of rows and commands. |
-//! | | `rows/` | One file for each kind of row: its type, bounds, stored form, key, hash, indexes and load checks. `rows/spent.rs` has the used request ids, and `rows/step.rs` the running steps of each run. |
+//! | | `rows/` | One file for each kind of row: its type, bounds, stored form, key, hash, indexes and load checks. `rows/spent.rs` has the used request ids, `rows/set.rs` and `rows/set_member.rs` the sets that acquires wait for, and `rows/step.rs` the running steps of each run. |
 //! | | `rows/record/expiry.rs`, `rows/record/order.rs`, `rows/record/room.rs` | When records and their intents end; the order of a grant's writes; the room that each principal has for them. |
 //! | | `commands/` | One file for each kind of command: its type, stored form and effect. |
 //! | | `terms.rs`, `attempt.rs` | The bounds of TTL, wait, lock delay and metadata; a session's task and attempt. |
+//! | | `wanted.rs` | What an acquire asks for: one scope, or any one of a set. |
 //! | | `format.rs`, `rules.rs` | The versions of all that is replicated and stored; the table of what each has added. |
 //! | Applying | `batch.rs`, `apply.rs` | The value of one log entry; applying it. |
 //! | | `epoch_rule.rs` | How the next epoch is computed. |
@@ -86,6 +87,7 @@ mod table;
 mod terms;
 #[cfg(test)]
 mod tests;
+mod wanted;
 
 mod rows {
     pub(crate) mod audit;
@@ -106,6 +108,8 @@ mod rows {
     pub(crate) mod rotation;
     pub(crate) mod scope;
     pub(crate) mod session;
+    pub(crate) mod set;
+    pub(crate) mod set_member;
     pub(crate) mod spent;
     pub(crate) mod statement;
     pub(crate) mod step;
@@ -141,6 +145,8 @@ table::tables! {
     recent_opens: RecentOpen(recent_open::RecentOpenRow),
     steps: Step(step::StepRow),
     older_intents: OlderIntent(older_intent::OlderIntentRow),
+    set_members: SetMember(set_member::SetMemberRow),
+    sets: Set(set::SetRow),
 }
 
 /// The commands. Each value is already checked for form; [`apply`] checks it against the state.
@@ -198,4 +204,5 @@ pub use self::commands::{Command, NodeChange, SCOPES_MAX, Scopes, ScopesError};
 pub use self::{apply::*, attempt::*, batch::*, event::*, format::*, hash::*, load::*, outcome::*};
 pub use self::{
     queries::*, restore::*, rules::*, signing_keys::*, state::*, stored::*, table::*, terms::*,
+    wanted::*,
 };

@@ -5,7 +5,9 @@ use epoch_core::{
     SessionId,
 };
 
-use crate::{Format, GrantTerms, QUEUE_MAX, STEPS_MAX, StateEvent, TASK_SESSIONS_MAX, Ttl};
+use crate::{
+    Format, GrantTerms, QUEUE_MAX, SETS_OF_SCOPE_MAX, STEPS_MAX, StateEvent, TASK_SESSIONS_MAX, Ttl,
+};
 
 pub(crate) type CommandResult = Result<Outcome, CommandError>;
 
@@ -93,8 +95,11 @@ pub enum Outcome {
         /// False if the step shares the epoch of the steps beside it.
         new: bool,
     },
-    /// The acquire waits in the scope's queue.
+    /// The acquire waits in a queue.
     Waiting,
+    /// The acquire names a stored set that was removed meanwhile, and has changed nothing. Propose
+    /// it again with the set's names.
+    SetUnknown,
     /// The session holds all the scopes.
     GrantedMany {
         /// The grants, in the caller's order.
@@ -113,8 +118,8 @@ pub enum Outcome {
     WaitCancelled {
         /// Whether the command ended a wait.
         cancelled: bool,
-        /// The grant's epoch, if the wait has become a current grant meanwhile.
-        granted: Option<Epoch>,
+        /// The grant's scope and epoch, if the wait has become a current grant meanwhile.
+        granted: Option<(Scope, Epoch)>,
     },
     /// An EndWait took effect, or found nothing to do.
     WaitEnded {
@@ -239,6 +244,18 @@ pub enum CommandError {
         /// The grant's epoch.
         epoch: Epoch,
     },
+    /// No scope of the set is available.
+    #[error("every scope of the set is held, or in its lock delay")]
+    AllHeld,
+    /// The stored sets would exceed their room.
+    #[error("the sets of scopes that this principal waits for have no room for another")]
+    SetRoom,
+    /// A scope is in as many stored sets as it may be.
+    #[error(
+        "acquires wait for {SETS_OF_SCOPE_MAX} different sets that share a scope with this one, \
+         and should use the same set"
+    )]
+    SetsOfScopeLimit,
     /// The same session holds the scope under another request id.
     #[error("this session holds the scope already, at epoch {epoch}, under another request id")]
     AlreadyHeld {
@@ -260,8 +277,8 @@ pub enum CommandError {
     /// The wait under the request id was cancelled.
     #[error("the wait under this request id was cancelled")]
     WaitCancelled,
-    /// The scope's queue is full.
-    #[error("{QUEUE_MAX} acquires wait for the scope already")]
+    /// The queue of the scope or the set is full.
+    #[error("{QUEUE_MAX} acquires wait in this queue already")]
     QueueFull,
     /// Too many waits.
     #[error("the cluster has reached its limit of waits")]
@@ -476,14 +493,14 @@ impl CommandError {
             }
             Self::StepLimit | Self::SessionShared => Reason::InvalidArgument,
             Self::ReplacementLimit => Reason::Overloaded,
-            Self::ScopeHeld { .. } => Reason::ScopeHeld,
+            Self::ScopeHeld { .. } | Self::AllHeld => Reason::ScopeHeld,
             Self::AlreadyHeld { .. } => Reason::AlreadyHeld,
             Self::AlreadyWaiting => Reason::AlreadyWaiting,
             Self::LockDelayed { .. } => Reason::LockDelayed,
             Self::WaitExpired => Reason::WaitExpired,
             Self::WaitCancelled => Reason::WaitCancelled,
-            Self::QueueFull => Reason::QueueFull,
-            Self::WaitLimit | Self::PrincipalWaitLimit => Reason::WaitLimit,
+            Self::QueueFull | Self::SetsOfScopeLimit => Reason::QueueFull,
+            Self::WaitLimit | Self::PrincipalWaitLimit | Self::SetRoom => Reason::WaitLimit,
             Self::TargetExpired => Reason::TargetExpired,
             Self::TargetIsSelf | Self::FirstOperator | Self::LastOperator | Self::RuleOverlap => {
                 Reason::InvalidArgument

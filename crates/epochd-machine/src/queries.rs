@@ -9,7 +9,7 @@ use epochd_history::{LoggedGrant, Query, Scopes};
 
 use crate::{
     AuditRecord, IssuedGrant, Leadership, Metadata, Permission, Prefix, ScopeRecord, ScopeRow,
-    SessionKey, SessionState, State,
+    SessionKey, SessionState, State, WaitKey, Wanted,
 };
 
 /// The most rows that one page looks at, so that a page stays quick even if its filter rarely
@@ -65,7 +65,7 @@ pub struct ScopeState {
     pub held: Option<GrantSummary>,
     /// Whether the scope is in its lock delay.
     pub delayed: bool,
-    /// The length of the scope's queue.
+    /// How many waits want the scope.
     pub waiting: usize,
     /// The front of the queue.
     pub queue: Vec<QueuedWait>,
@@ -102,11 +102,11 @@ pub enum SessionItem {
     Grant(IssuedGrant),
     /// A wait.
     Wait {
-        /// The scope.
-        scope: Scope,
+        /// What it waits for.
+        wanted: Wanted,
         /// The id of the acquire.
         request_id: RequestId,
-        /// How many waits are ahead of this one in the queue.
+        /// How many earlier waits there are for the scope, or for the same set.
         ahead: usize,
     },
 }
@@ -310,18 +310,22 @@ impl State {
         let counted = Cell::new(0);
         let waits = self
             .waits_of(id.into(), last_wait)
-            .map(|(request_id, key)| {
-                let ahead = self
-                    .queue(&key.scope)
-                    .take_while(|(other, _)| *other < key)
-                    .count();
+            .filter_map(|(request_id, key)| {
+                let is_ahead = |(other, _): &(&WaitKey, _)| other.arrival() < key.arrival();
+                let ahead = match key.queue.scope() {
+                    Some(scope) => self.queue(scope).take_while(is_ahead).count(),
+                    None => self
+                        .own_queue(key.queue.clone())
+                        .take_while(is_ahead)
+                        .count(),
+                };
                 counted.set(counted.get() + ahead);
                 let item = SessionItem::Wait {
-                    scope: key.scope.clone(),
+                    wanted: self.wanted_by(&key.queue)?,
                     request_id,
                     ahead,
                 };
-                (SessionCursor::Wait(request_id), Some(item))
+                Some((SessionCursor::Wait(request_id), Some(item)))
             });
         Some(Page::until(grants.chain(waits), limit, || {
             counted.get() > AHEAD_MAX

@@ -64,6 +64,10 @@ impl Rule {
     pub const STEPS: Self = Self::added_in(Format::SIXTH);
     /// A record keeps each named intent for its whole lifetime, however many writes follow.
     pub const LASTING_INTENTS: Self = Self::added_in(Format::SIXTH);
+    /// An acquire can ask for [any one of a set](crate::Wanted) of scopes.
+    pub const SETS: Self = Self::added_in(Format::SIXTH);
+    /// A wait has the time at which it began.
+    pub const WAIT_TIMES: Self = Self::added_in(Format::SIXTH);
 
     const fn added_in(since: Format) -> Self {
         Self { since }

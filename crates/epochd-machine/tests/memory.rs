@@ -80,7 +80,9 @@ fn a_held_scope_of_64_bytes_takes_at_most_280() {
             // does not bias the result.
             let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             Command::Acquire(Acquire {
-                scope: Scope::parse(&format!("{spread:016x}/{:0>47}", "")).unwrap(),
+                wanted: Scope::parse(&format!("{spread:016x}/{:0>47}", ""))
+                    .unwrap()
+                    .into(),
                 session: *session,
                 request_id: RequestId::new(index + 1).unwrap(),
                 terms: epochd_machine::GrantTerms::default(),

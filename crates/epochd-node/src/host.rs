@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use epoch_core::epoch_time::ms_of;
 use epochd_consensus::Host;
 use epochd_history::Block;
 use epochd_machine::{GrantEventKind, State, StateEvent};
@@ -30,13 +31,24 @@ pub(crate) struct NodeHost {
 impl NodeHost {
     fn count(&self, event: &StateEvent) {
         use GrantEventKind::{Granted, Transferred};
+        let principals = &self.metrics.principals;
         match event {
             StateEvent::SessionEnded { expired: true, .. } => {
                 self.metrics.sessions_expired.increment(1);
             }
-            StateEvent::Grant(grant) if matches!(grant.kind, Granted | Transferred) => {
-                self.metrics.grants.increment(1);
+            StateEvent::Grant(grant) => {
+                let is_new = matches!(grant.kind, Granted | Transferred);
+                self.metrics.grants.increment(is_new.into());
+                if let Some(ended) = grant.ended {
+                    let held_ms = grant.time_ms.saturating_sub(ms_of(ended.get()));
+                    principals.held(grant.ended_for.as_ref(), Duration::from_millis(held_ms));
+                }
             }
+            StateEvent::WaitEnded {
+                principal,
+                waited_ms: Some(waited_ms),
+                ..
+            } => principals.queued(principal.as_ref(), Duration::from_millis(*waited_ms)),
             StateEvent::AttemptReplaced => self.metrics.attempts_replaced.increment(1),
             _ => {}
         }

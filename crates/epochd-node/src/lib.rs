@@ -22,7 +22,7 @@
 //! | | `access/rate_limits.rs`, `access/quotas.rs` | Request rates; how many streams a node serves. |
 //! | | `access/issuer_keys.rs`, `access/key_fetches.rs` | When the leader fetches the keys of JWT issuers; how its fetches went. |
 //! | Operation | `monitoring/status.rs`, `monitoring/readiness.rs`, `monitoring/clock_status.rs` | The node's view of the cluster; the readiness check; the state of the clocks. |
-//! | | `monitoring/metrics.rs`, `monitoring/traces.rs` | The table of metrics; OTLP traces. |
+//! | | `monitoring/metrics.rs`, `monitoring/principals.rs`, `monitoring/traces.rs` | The table of metrics; those of each principal; OTLP traces. |
 //! | | `moves.rs` | Recording the addresses of nodes that were moved while stopped. |
 //! | | `monitoring/record_room.rs`, `monitoring/task_room.rs`, `monitoring/disk_space.rs`, `monitoring/expiring_tokens.rs` | How full the limits on records and tasks, and the disks, are; which tokens expire soon. |
 //! | | `backup_schedule.rs`, `detached.rs` | Scheduled backups; threads for a mount that may hang. |

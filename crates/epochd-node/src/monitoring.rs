@@ -4,6 +4,7 @@ pub(crate) mod clock_status;
 pub mod disk_space;
 mod expiring_tokens;
 pub(crate) mod metrics;
+mod principals;
 pub(crate) mod readiness;
 mod record_room;
 pub(crate) mod status;

@@ -35,7 +35,7 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 33] = [
+pub const TARGETS: [(&str, FuzzTarget); 34] = [
     ("address_file", epochd_consensus::fuzz_address_file),
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
@@ -70,6 +70,7 @@ pub const TARGETS: [(&str, FuzzTarget); 33] = [
     ("quorum_certificate", signed::quorum_certificate),
     ("retention", stored::retention),
     ("root_key", stored::root_key),
+    ("scope_set", stored::scope_set),
     ("statement", signed::statement),
     ("stored_trust", stored::stored_trust),
     ("text_file", stored::text_file),

@@ -1,15 +1,18 @@
 //! Inputs from files and from the log: keys, stored trust, settings and commands.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use epoch_core::{FENCE_TEXT_BYTES, FenceText, GrantHandle, KeySet, RootKey, Trust, decode_text};
+use epoch_core::{
+    FENCE_TEXT_BYTES, FenceText, GrantHandle, KeySet, RootKey, Scope, ScopeSet, Trust, decode_text,
+};
 use epoch_guard::document;
 use epoch_guard::object::Listing;
 use epoch_guard::postgres::split_hosts;
 use epoch_guard::proc_receive::Push;
-use epoch_proto::ClusterName;
+use epoch_proto::{ClusterName, v1};
 use epochd_machine::{Batch, Format};
 use epochd_node::bootstrap::JoinToken;
 use epochd_store::{BackupFolder, RealFs, readable};
@@ -34,6 +37,24 @@ pub(crate) fn pins(input: &[u8]) -> bool {
     };
     assert!(pins.iter().all(|pin| pin.cluster == pins.cluster()));
     assert_eq!(parse(&pins.to_string()), Some(pins));
+    true
+}
+
+/// A set of scopes: a prefix on the first line, and a name on each further one.
+pub(crate) fn scope_set(input: &[u8]) -> bool {
+    let text = str::from_utf8(input).unwrap_or_default();
+    let mut lines = text.split('\n').map(str::to_owned);
+    let sent = v1::ScopeSet {
+        prefix: lines.next().unwrap_or_default(),
+        names: lines.collect(),
+    };
+    let Ok(set) = ScopeSet::try_from(&sent) else {
+        return false;
+    };
+    let whole = |name| format!("{}{name}", sent.prefix);
+    let expected: BTreeSet<String> = sent.names.iter().map(whole).collect();
+    assert!(set.scopes().iter().map(Scope::as_str).eq(&expected));
+    assert_eq!(ScopeSet::try_from(&v1::ScopeSet::from(&set)), Ok(set));
     true
 }
 

@@ -127,6 +127,7 @@ async fn the_dashboard_the_alerts_and_the_manual_name_only_what_a_node_exports()
         ensure!(checked.is_err(), "{planted} was not caught");
     }
     calls_are_timed_and_a_replay_is_not_counted(&mut cluster).await?;
+    waits_and_grants_are_timed_when_they_end(&cluster).await?;
     cluster.unharmed()
 }
 
@@ -159,6 +160,30 @@ async fn calls_are_timed_and_a_replay_is_not_counted(cluster: &mut Cluster) -> R
     JsonGrant::acquire(&client, "c").await?;
     assert_eq!(cluster.metric(1, "epochd_grants_held").await?, 3);
     assert_eq!(cluster.metric(1, "epochd_grants_total").await?, 1);
+    Ok(())
+}
+
+async fn waits_and_grants_are_timed_when_they_end(cluster: &Cluster) -> Result<()> {
+    let client = cluster.client(1)?;
+    let figures = async || {
+        let mut figures = Vec::new();
+        for name in [
+            "principal_waits",
+            "queue_seconds_count",
+            "held_seconds_count",
+        ] {
+            let name = format!("epochd_{name}");
+            figures.push(cluster.labelled_metric(1, &name, &["principal="]).await?);
+        }
+        anyhow::Ok(figures)
+    };
+    let session = client.open("next", "1h").await?;
+    let waiting = tokio::spawn(wait_for(client.clone(), "c".to_owned(), session));
+    eventually!(figures().await? == [1, 0, 0]);
+    let revoke = serde_json::json!({"scope": "c"});
+    client.post("/v1/revoke", &revoke).await?.ok()?;
+    waiting.await??;
+    eventually!(figures().await? == [0, 1, 1]);
     Ok(())
 }
 

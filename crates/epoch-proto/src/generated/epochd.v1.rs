@@ -56,7 +56,7 @@ pub struct OpenRequest {
 #[serde(default, deny_unknown_fields)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FirstAcquire {
-    /// Required. See `scope` in AcquireRequest.
+    /// See `scope` in AcquireRequest.
     #[prost(string, tag = "1")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub scope: ::prost::alloc::string::String,
@@ -90,6 +90,24 @@ pub struct FirstAcquire {
     #[prost(string, optional, tag = "8")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seen: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "9")]
+    #[serde(alias = "anyOf")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub any_of: ::core::option::Option<ScopeSet>,
+}
+/// 1 to 1,024 scopes. Their order and repetitions do not matter.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScopeSet {
+    /// Text that every scope of the set begins with, such as "sandboxes/".
+    #[prost(string, tag = "1")]
+    #[serde(deserialize_with = "crate::json::nullable")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Required. What follows the prefix in each scope. Together at most 48 KiB.
+    #[prost(string, repeated, tag = "2")]
+    #[serde(deserialize_with = "crate::json::nullable")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -385,6 +403,7 @@ pub struct SessionGrant {
 #[serde(default, deny_unknown_fields)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionWait {
+    /// The scope. If the wait is for a set, this is the set's first scope in byte order.
     #[prost(string, tag = "1")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub scope: ::prost::alloc::string::String,
@@ -392,10 +411,16 @@ pub struct SessionWait {
     #[serde(alias = "requestId")]
     #[serde(deserialize_with = "crate::json::number")]
     pub request_id: u64,
-    /// The number of waits ahead of this one in the queue.
+    /// The number of earlier waits for the same scope, or for the same set.
     #[prost(uint32, tag = "3")]
     #[serde(deserialize_with = "crate::json::number")]
     pub ahead: u32,
+    /// If the wait is for a set, the number of scopes in that set.
+    #[prost(uint32, optional, tag = "4")]
+    #[serde(alias = "anyOf")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::json::optional_number")]
+    pub any_of: ::core::option::Option<u32>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -472,7 +497,8 @@ pub struct SessionSummary {
 #[serde(default, deny_unknown_fields)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcquireRequest {
-    /// Required. UTF-8, 1 to 512 bytes, no control characters; compared byte by byte.
+    /// UTF-8, 1 to 512 bytes, no control characters; compared byte by byte. Give either this field or
+    /// `any_of`.
     #[prost(string, tag = "1")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub scope: ::prost::alloc::string::String,
@@ -525,6 +551,13 @@ pub struct AcquireRequest {
     #[prost(string, optional, tag = "10")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seen: ::core::option::Option<::prost::alloc::string::String>,
+    /// Acquires any one of these scopes. The grant says which. A freed scope goes to the longest wait
+    /// that wants it, whether for that one scope or for a set. The caller must be allowed to acquire
+    /// all of them. This field excludes `scope`, `reissue` and `seen`, and needs format 6.
+    #[prost(message, optional, tag = "11")]
+    #[serde(alias = "anyOf")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub any_of: ::core::option::Option<ScopeSet>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -575,7 +608,7 @@ pub struct AcquireManyResponse {
 #[serde(default, deny_unknown_fields)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelWaitRequest {
-    /// Required.
+    /// The scope of the Acquire. Leave it out if that Acquire has `any_of`.
     #[prost(string, tag = "1")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub scope: ::prost::alloc::string::String,
@@ -592,7 +625,7 @@ pub struct CancelWaitRequest {
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelWaitResponse {
     /// Whether this call cancelled a wait.
     #[prost(bool, tag = "1")]
@@ -604,6 +637,10 @@ pub struct CancelWaitResponse {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub epoch: ::core::option::Option<u64>,
+    /// The scope of that grant, if the request names no scope.
+    #[prost(string, optional, tag = "3")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scope: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A command's position in the Raft log. Each log entry is a batch of commands, and `offset` is the
 /// command's index in that batch.
@@ -844,6 +881,10 @@ pub struct ResumeRequest {
     #[prost(uint32, tag = "12")]
     #[serde(deserialize_with = "crate::json::number")]
     pub signatures: u32,
+    /// The grant's metadata from this step on, such as the new holder's address. By default, it stays.
+    #[prost(string, optional, tag = "13")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -904,7 +945,7 @@ pub struct ScopeState {
     #[prost(bool, tag = "8")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub delayed: bool,
-    /// The number of queued waits.
+    /// The number of queued waits, for this scope or for a set that contains it.
     #[prost(uint32, tag = "9")]
     #[serde(deserialize_with = "crate::json::number")]
     pub waiting: u32,
@@ -912,6 +953,12 @@ pub struct ScopeState {
     #[prost(message, repeated, tag = "10")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub queue: ::prost::alloc::vec::Vec<QueuedWait>,
+    /// When the current epoch was granted, by the cluster's clock, in milliseconds since 1970.
+    #[prost(uint64, optional, tag = "11")]
+    #[serde(alias = "grantedMs")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::json::optional_number")]
+    pub granted_ms: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -950,6 +997,12 @@ pub struct ListRequest {
     #[prost(bool, tag = "5")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub delayed: bool,
+    /// If true, the list leaves out the scopes that the caller may not read. Otherwise the caller must
+    /// be allowed to read the whole prefix.
+    #[prost(bool, tag = "6")]
+    #[serde(alias = "readableOnly")]
+    #[serde(deserialize_with = "crate::json::nullable")]
+    pub readable_only: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -990,6 +1043,11 @@ pub struct WatchRequest {
     #[prost(string, optional, tag = "3")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// If true, the first response has one event, of the kind `held` or `free`, with the scope's
+    /// current state. So one watch follows a leader. This field needs `scope`, and excludes `after`.
+    #[prost(bool, tag = "4")]
+    #[serde(deserialize_with = "crate::json::nullable")]
+    pub current: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -1010,14 +1068,16 @@ pub struct WatchResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Event {
     /// granted, released, expired, revoked or transferred. A reissue is `granted` with `ended` set.
+    /// A watch with `current` begins with held or free.
     #[prost(string, tag = "1")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub scope: ::prost::alloc::string::String,
-    /// If the kind is granted or transferred, this is the new holder's epoch. If it is revoked, this
-    /// is the holderless epoch. If it is released or expired, this is the epoch that ended.
+    /// If the kind is granted, transferred or held, this is the holder's epoch. If it is revoked, this
+    /// is the holderless epoch. If it is released or expired, this is the epoch that ended. If it is
+    /// free, this is 0.
     #[prost(uint64, tag = "3")]
     #[serde(deserialize_with = "crate::json::number")]
     pub epoch: u64,
@@ -1026,8 +1086,8 @@ pub struct Event {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub ended: ::core::option::Option<u64>,
-    /// The new holder if the kind is granted or transferred, and otherwise the holder that lost the
-    /// scope. Absent if a free scope was revoked.
+    /// The scope's holder if the kind is granted, transferred or held, and otherwise the holder that
+    /// lost the scope. Absent if the scope was free.
     #[prost(string, optional, tag = "5")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holder: ::core::option::Option<::prost::alloc::string::String>,
@@ -1054,6 +1114,16 @@ pub struct Event {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::json::optional_number")]
     pub replaced_by: ::core::option::Option<u64>,
+    /// The metadata of the grant of `holder`. Absent if the event has no holder.
+    #[prost(string, optional, tag = "11")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata: ::core::option::Option<::prost::alloc::string::String>,
+    /// When that grant was made, by the cluster's clock, in milliseconds since 1970.
+    #[prost(uint64, optional, tag = "12")]
+    #[serde(alias = "grantedMs")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::json::optional_number")]
+    pub granted_ms: ::core::option::Option<u64>,
 }
 /// All times in this request are by the cluster's clock, in milliseconds since 1970.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -4005,8 +4075,9 @@ pub mod epoch_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Acquires a scope if it is free, or waits for it in a first-in, first-out queue. If the call is
-        /// interrupted, the wait keeps its place for 10 s: retry with the same request id, on any node.
+        /// Acquires a scope, or any one of a set of scopes. If none is free, the call can wait in a
+        /// first-in, first-out queue. If the call is interrupted, the wait keeps its place for 10 s: retry
+        /// with the same request id, on any node.
         pub async fn acquire(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquireRequest>,
@@ -4264,8 +4335,9 @@ pub mod epoch_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with EpochServiceServer.
     #[async_trait]
     pub trait EpochService: std::marker::Send + std::marker::Sync + 'static {
-        /// Acquires a scope if it is free, or waits for it in a first-in, first-out queue. If the call is
-        /// interrupted, the wait keeps its place for 10 s: retry with the same request id, on any node.
+        /// Acquires a scope, or any one of a set of scopes. If none is free, the call can wait in a
+        /// first-in, first-out queue. If the call is interrupted, the wait keeps its place for 10 s: retry
+        /// with the same request id, on any node.
         async fn acquire(
             &self,
             request: tonic::Request<super::AcquireRequest>,

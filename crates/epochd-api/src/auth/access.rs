@@ -4,8 +4,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use epoch_core::{Holder, Principal, Reason, Scope, SessionId};
-use epochd_machine::{CommandError, State, Verb};
+use epoch_core::{Holder, Principal, Reason, Scope, ScopeSet, SessionId};
+use epochd_machine::{CommandError, State, Verb, Wanted};
 use tokio::sync::SemaphorePermit;
 
 use super::credential::Credential;
@@ -28,10 +28,21 @@ pub enum AccessTarget<'a> {
     Scope(&'a Scope),
     /// Each of these scopes.
     Scopes(&'a [&'a Scope]),
+    /// Each scope of this set.
+    Set(&'a ScopeSet),
     /// Every scope that begins with this prefix.
     Prefix(&'a str),
     /// The holder of a new session, which must belong to the caller.
     Holder(&'a Holder),
+}
+
+impl<'a> From<&'a Wanted> for AccessTarget<'a> {
+    fn from(wanted: &'a Wanted) -> Self {
+        match wanted {
+            Wanted::One(scope) => Self::Scope(scope),
+            Wanted::Any(set) => Self::Set(set),
+        }
+    }
 }
 
 impl fmt::Display for AccessTarget<'_> {
@@ -43,6 +54,7 @@ impl fmt::Display for AccessTarget<'_> {
                 let names: Vec<_> = scopes.iter().map(|scope| scope.as_str()).collect();
                 f.write_str(&names.join(", "))
             }
+            Self::Set(set) => write!(f, "{set}"),
             Self::Prefix(prefix) => write!(f, "{prefix:?} and all that begins with it"),
             Self::Holder(holder) => write!(f, "holder {holder}"),
         }
@@ -310,6 +322,7 @@ fn is_allowed(state: &State, principal: &Principal, needs: Needs, on: AccessTarg
         _ if verb == Verb::Metrics => state.allows_somewhere(who, verb) || state.may_operate(who),
         AccessTarget::Scope(scope) => state.allows(who, verb, scope),
         AccessTarget::Scopes(scopes) => scopes.iter().all(|scope| state.allows(who, verb, scope)),
+        AccessTarget::Set(set) => state.allows_set(who, verb, set),
         AccessTarget::Prefix(prefix) => state.allows_prefix(who, verb, prefix),
         AccessTarget::Holder(holder) => principal.owns(holder) && state.allows_somewhere(who, verb),
         AccessTarget::Nothing => false,
@@ -342,6 +355,7 @@ fn missing_permission(who: &Principal, needs: Needs, on: AccessTarget<'_>) -> St
             return format!("{who} may not read the metrics: allow it with `{grant}`");
         }
         AccessTarget::Scope(_) | AccessTarget::Scopes(_) => "here",
+        AccessTarget::Set(_) => "every scope of this set",
         AccessTarget::Prefix(_) => "every scope with this prefix",
         AccessTarget::Nothing | AccessTarget::Holder(_) => "anything",
     };

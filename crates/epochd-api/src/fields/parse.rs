@@ -4,12 +4,12 @@ use std::fmt::Display;
 
 use epoch_core::{
     AUDIENCE_BYTES_MAX, AUDIENCES_MAX, Epoch, Holder, IntentId, Principal, RequestId, Scope,
-    SessionId, is_placeholder,
+    ScopeSet, SessionId, is_placeholder,
 };
-use epoch_proto::duration;
+use epoch_proto::{duration, v1};
 use epochd_machine::{
     GrantTerms, LockDelay, Metadata, Prefix, RecordTtl, RecordTtlError, SCOPES_MAX, Scopes,
-    ScopesError, Ttl, Verb, Verbs, VerbsError, Wait,
+    ScopesError, Ttl, Verb, Verbs, VerbsError, Wait, Wanted,
 };
 use prost_types::Duration;
 use uuid::Uuid;
@@ -51,6 +51,22 @@ where
 
 pub(crate) fn scope(text: &str) -> Result<Scope> {
     Scope::parse(text).in_field("scope")
+}
+
+/// Parses what an acquire asks for. `has_options_of_one` says that it has `reissue` or `seen`.
+pub(crate) fn wanted(
+    text: &str,
+    any_of: Option<&v1::ScopeSet>,
+    has_options_of_one: bool,
+) -> Result<Wanted> {
+    let Some(set) = any_of else {
+        return scope(text).map(Wanted::One);
+    };
+    if !text.is_empty() || has_options_of_one {
+        let why = "it excludes scope, reissue and seen; leave them out";
+        return Err(ApiError::field("any_of", why));
+    }
+    ScopeSet::try_from(set).map(Wanted::Any).in_field("any_of")
 }
 
 pub(crate) fn scopes(names: &[String]) -> Result<Scopes> {

@@ -1,16 +1,17 @@
-//! Acquiring scopes, and waiting in a scope's queue.
+//! Acquiring scopes, and waiting in a queue.
 
 use std::time::Duration;
 
-use epoch_core::{RequestId, Scope, SessionId};
+use epoch_core::{Epoch, Reason, Scope};
 use epoch_proto::v1;
 use epochd_machine::commands::{Acquire, AcquireMany, CancelWait};
 use epochd_machine::{
-    CommandError, GrantTerms, IssuedGrant, Outcome, RequestStatus, SessionKey, Wait,
+    CommandError, IssuedGrant, Outcome, RequestStatus, SessionKey, Wanted, WantedRef,
 };
 use epochd_node::{Attached, Urgency};
 
 use super::certify;
+use super::formats::Feature;
 use crate::auth::access::AccessTarget;
 use crate::context::Api;
 use crate::error::{ApiError, Result, unexpected};
@@ -21,96 +22,147 @@ use crate::transport::batches::send_alone;
 use crate::transport::forward::forward_unless_leader;
 
 impl Api {
-    /// Grants a scope to a session, or waits in the scope's queue for up to `request.wait`.
+    /// Grants a scope to a session, or waits in a queue for up to `request.wait`.
     ///
     /// A retry with the same request id returns the same grant, or resumes the same wait.
-    pub(crate) async fn acquire(&self, request: v1::AcquireRequest) -> Result<v1::Grant> {
-        let scope = parse::scope(&request.scope)?;
+    pub(crate) async fn acquire(&self, mut request: v1::AcquireRequest) -> Result<v1::Grant> {
+        let is_for_one = request.reissue || request.seen.is_some();
+        let wanted = parse::wanted(&request.scope, request.any_of.as_ref(), is_for_one)?;
         let session = parse::session_id(&request.session_id)?;
         let request_id = parse::request_id(request.request_id)?;
         let wait = parse::wait(request.wait.as_ref())?;
         let terms = parse::terms(request.lock_delay.as_ref(), &request.metadata)?;
         parse::audience(&request.audience)?;
         let signatures = self.signer_count(request.signatures)?;
+        if request.any_of.is_some() {
+            self.require(Feature::SETS, rpcs::ACQUIRE, (&wanted).into())
+                .await?;
+        }
+        // A call that waits keeps no copy of its set: a thousand names take about 100 KB.
         if let Some(leader) = self.remote_leader(Duration::from_millis(wait.ms()))? {
+            drop(wanted);
             return match wait.ms() {
                 0 => leader.forward(request).await,
                 _ if self.is_batched => Err(may_queue()),
                 _ => Box::pin(self.unless_stopping(leader.forward(request))).await,
             };
         }
-        if self.is_batched && wait.ms() > 0 && !self.may_batch_wait(&scope) {
+        request.any_of = None;
+        if self.is_batched && wait.ms() > 0 && !self.may_batch_wait(&wanted) {
             return Err(may_queue());
         }
-        self.admit_in(&session, rpcs::ACQUIRE, AccessTarget::Scope(&scope))?;
+        self.admit_in(&session, rpcs::ACQUIRE, (&wanted).into())?;
         self.node.check_signer_reachable()?;
         if let Some(seen) = &request.seen {
-            Box::pin(self.look_for_rollback(&scope, seen)).await?;
+            Box::pin(self.look_for_rollback(wanted.first(), seen)).await?;
         }
         let acquire = Acquire {
-            scope: scope.clone(),
+            wanted: self.node.state.read().refer_to(&wanted),
             session,
             request_id,
-            terms: terms.clone(),
+            terms,
             wait,
             reissue: request.reissue,
         };
         let acquire = epochd_consensus::plant!(RetryReissues, acquire => crate::planted::retry(acquire, &self.node));
-        // A request that will only join the queue is not urgent, so it shares a log entry with the next
-        // command. A separate entry would delay the release that the request is waiting for.
-        let will_queue =
-            wait.ms() > 0 && !request.reissue && self.node.state.read().held(&scope).is_some();
-        let urgency = if will_queue {
-            Urgency::WithNext
-        } else {
-            Urgency::Now
-        };
-        // A client waits for a long time by repeating the call. Only the first call needs a
-        // proposal.
-        let is_queued = will_queue && self.is_queued(&acquire);
-        let grant = loop {
-            let outcome = match is_queued {
-                true => Outcome::Waiting,
-                false => self.propose_with(acquire.clone().into(), urgency).await?,
-            };
-            match outcome {
-                Outcome::Granted { grant, .. } if self.claim(&grant) => break grant,
-                // The session did not claim the grant in time, so the grant is being released. Propose
-                // the acquire again to learn the outcome.
-                Outcome::Granted { .. } => {}
-                // A batched call may not wait. The wait stays queued, and the client resumes it
-                // with an unbatched call.
-                Outcome::Waiting if self.is_batched => return Err(may_queue()),
-                Outcome::Waiting => {
-                    let wait = self.wait_in_queue(&scope, &session, request_id, &terms, wait);
-                    break Box::pin(self.unless_stopping(wait)).await?;
-                }
-                other => return Err(unexpected(&other)),
-            }
+        let scope = acquire.wanted.one().cloned();
+        let grant = match (self.grant_or_wait(acquire, wanted).await, scope) {
+            (Err(error), Some(scope)) => return Err(self.name_holder(error, &scope)),
+            (granted, _) => granted?,
         };
         self.grant_reply(&grant, request.session_id, &request.audience, signatures)
             .await
     }
 
-    /// Whether an earlier call has already put this request into the scope's queue.
-    fn is_queued(&self, acquire: &Acquire) -> bool {
-        let session = &acquire.session;
-        let request_id = acquire.request_id;
-        let state = self.node.state.read();
-        let status = state.request(&acquire.scope, session, request_id, &acquire.terms);
-        matches!(status, Ok(RequestStatus::Waiting))
+    /// Proposes an admitted acquire, and waits if it is queued.
+    async fn grant_or_wait(&self, mut acquire: Acquire, wanted: Wanted) -> Result<IssuedGrant> {
+        let session = SessionKey::from(&acquire.session);
+        let (will_queue, is_queued) = {
+            let state = self.node.state.read();
+            let will_queue = !acquire.wait.is_zero() && !acquire.reissue && state.is_taken(&wanted);
+            let status = || {
+                state.request(
+                    &wanted,
+                    &acquire.session,
+                    acquire.request_id,
+                    &acquire.terms,
+                )
+            };
+            (
+                will_queue,
+                will_queue && status() == Ok(RequestStatus::Waiting),
+            )
+        };
+        // A request that will only join the queue is not urgent, so it shares a log entry with the next
+        // command. A separate entry would delay the release that the request is waiting for.
+        let urgency = match will_queue {
+            true => Urgency::WithNext,
+            false => Urgency::Now,
+        };
+        // A client waits for a long time by repeating the call. Only the first call needs a
+        // proposal.
+        if !is_queued {
+            loop {
+                match self.propose_with(acquire.clone().into(), urgency).await? {
+                    Outcome::Granted { grant, .. } if self.claim(&grant) => return Ok(grant),
+                    // The session did not claim the grant in time, so the grant is being released.
+                    // Propose the acquire again to learn the outcome.
+                    Outcome::Granted { .. } => {}
+                    Outcome::SetUnknown => acquire.wanted = WantedRef::Given(wanted.clone()),
+                    Outcome::Waiting => break,
+                    other => return Err(unexpected(&other)),
+                }
+            }
+        }
+        // A batched call may not wait. The wait stays queued, and the client resumes it with an
+        // unbatched call.
+        if self.is_batched {
+            return Err(may_queue());
+        }
+        // Exchange this call's copy of a set for the state's.
+        let queued = self.node.state.read().wait(session, acquire.request_id);
+        let wanted = queued.unwrap_or(wanted);
+        acquire.wanted = WantedRef::Given(wanted.clone());
+        Box::pin(self.unless_stopping(self.wait_in_queue(&wanted, &acquire))).await
+    }
+
+    /// Adds the scope's holder to a refusal that it has caused, if the caller may read the scope.
+    fn name_holder(&self, mut error: ApiError, scope: &Scope) -> ApiError {
+        if !matches!(error.reason, Reason::ScopeHeld | Reason::WaitExpired)
+            || !self.is_permitted(rpcs::GET, AccessTarget::Scope(scope))
+        {
+            return error;
+        }
+        // The scope may have changed hands since the refusal.
+        let held = self.node.state.read().held(scope);
+        let is_named = |epoch: Epoch| {
+            error
+                .detail("epoch")
+                .is_none_or(|named| named == epoch.to_string())
+        };
+        let Some(grant) = held.filter(|grant| is_named(grant.epoch)) else {
+            return error;
+        };
+        if error.reason == Reason::ScopeHeld {
+            let why = format!(
+                "the scope is held by {}, at epoch {}",
+                grant.holder, grant.epoch
+            );
+            error.message = ApiError::new(Reason::ScopeHeld, why).message;
+        }
+        error.with_detail("holder", grant.holder)
     }
 
     /// Waits until the queued acquire is granted, cancelled or timed out. If the call is cut off,
     /// the wait keeps its position in the queue for the retry.
-    async fn wait_in_queue(
-        &self,
-        scope: &Scope,
-        session: &SessionId,
-        request_id: RequestId,
-        terms: &GrantTerms,
-        wait: Wait,
-    ) -> Result<IssuedGrant> {
+    async fn wait_in_queue(&self, wanted: &Wanted, acquire: &Acquire) -> Result<IssuedGrant> {
+        let &Acquire {
+            ref session,
+            request_id,
+            ref terms,
+            wait,
+            ..
+        } = acquire;
         let leadership = self.node.serving();
         let id = (SessionKey::from(session), request_id);
         let attached = Attached::new(&self.node, id, wait, self.keeps_wait_deadline);
@@ -124,13 +176,13 @@ impl Api {
                 .node
                 .state
                 .read()
-                .request(scope, session, request_id, terms);
+                .request(wanted, session, request_id, terms);
             // Check access after reading the state, so that the caller learns nothing that happened
             // after it lost access. If the check fails, the wait stays queued for a retry, and a
             // grant stays unclaimed.
             self.check_token_still_valid()?;
             if requested.is_ok() {
-                self.readmit(rpcs::ACQUIRE, AccessTarget::Scope(scope))?;
+                self.readmit(rpcs::ACQUIRE, wanted.into())?;
             }
             let ended = match requested {
                 Ok(RequestStatus::Waiting) => {
@@ -207,7 +259,7 @@ impl Api {
                     }
                 }
                 Outcome::RefusedMany { scope, refusal } => {
-                    let mut error = ApiError::from(refusal);
+                    let mut error = self.name_holder(refusal.into(), &scope);
                     error.message = format!("{scope}: {}", error.message);
                     return Err(error.with_detail("scope", scope));
                 }
@@ -233,9 +285,15 @@ impl Api {
         &self,
         request: v1::CancelWaitRequest,
     ) -> Result<v1::CancelWaitResponse> {
-        let scope = parse::scope(&request.scope)?;
+        let named = Some(&*request.scope).filter(|scope| !scope.is_empty());
+        let scope = parse::optional("scope", named)?;
         let session = parse::session_id(&request.session_id)?;
         let request_id = parse::request_id(request.request_id)?;
+        if scope.is_none() {
+            let feature = Feature::CANCEL_WITHOUT_SCOPE;
+            self.require(feature, rpcs::CANCEL_WAIT, AccessTarget::Nothing)
+                .await?;
+        }
         forward_unless_leader!(self, request);
         self.admit_in(&session, rpcs::CANCEL_WAIT, AccessTarget::Nothing)?;
         let cancel = CancelWait {
@@ -247,9 +305,11 @@ impl Api {
             Outcome::WaitCancelled { cancelled, granted } => {
                 let id = (SessionKey::from(&session), request_id);
                 self.node.queues().claim(&id);
+                let (scope, epoch) = granted.unzip();
                 Ok(v1::CancelWaitResponse {
                     cancelled,
-                    epoch: granted.map(u64::from),
+                    epoch: epoch.map(u64::from),
+                    scope: scope.filter(|_| request.scope.is_empty()).map(String::from),
                 })
             }
             other => Err(unexpected(&other)),

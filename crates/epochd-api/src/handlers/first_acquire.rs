@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use epoch_core::{RequestId, Scope};
+use epoch_core::RequestId;
 use epoch_proto::v1;
 use epochd_machine::commands::{Open, OpenAndAcquire};
-use epochd_machine::{Command, GrantTerms, IssuedGrant, Ttl};
+use epochd_machine::{Command, GrantTerms, IssuedGrant, Rule, Ttl, Wanted};
 use tokio::time::timeout;
 
 use crate::auth::access::AccessTarget;
@@ -23,7 +23,7 @@ const SIGNING_PART_OF_TTL: u64 = 4;
 
 /// A parsed [`v1::FirstAcquire`].
 pub(super) struct FirstAcquire {
-    scope: Scope,
+    wanted: Wanted,
     request_id: RequestId,
     terms: GrantTerms,
     first_sent_ms: u64,
@@ -40,7 +40,11 @@ impl Api {
             return Err(ApiError::field("first_sent_ms", why));
         }
         Ok(FirstAcquire {
-            scope: parse::scope(&request.scope)?,
+            wanted: parse::wanted(
+                &request.scope,
+                request.any_of.as_ref(),
+                request.seen.is_some(),
+            )?,
             request_id: parse::request_id(request.request_id)?,
             terms: parse::terms(request.lock_delay.as_ref(), &request.metadata)?,
             first_sent_ms: request.first_sent_ms,
@@ -60,17 +64,25 @@ impl Api {
         let Some(first) = first else {
             return Ok(open.into());
         };
-        let target = AccessTarget::Scope(&first.scope);
+        let (wanted, has_sets) = {
+            let state = self.node.state.read();
+            (state.refer_to(&first.wanted), state.follows(Rule::SETS))
+        };
+        if wanted.one().is_none() && !has_sets {
+            // The ordinary acquire that follows tells the caller to raise the format.
+            return Ok(open.into());
+        }
+        let target = AccessTarget::from(&first.wanted);
         self.describe_call(open.principal.as_ref(), target);
         self.node.check_signer_reachable()?;
         if let Some(seen) = &first.seen
             && self.is_permitted(rpcs::ACQUIRE, target)
         {
-            Box::pin(self.look_for_rollback(&first.scope, seen)).await?;
+            Box::pin(self.look_for_rollback(first.wanted.first(), seen)).await?;
         }
         let both = OpenAndAcquire {
             open,
-            scope: first.scope.clone(),
+            wanted,
             request_id: first.request_id,
             terms: first.terms.clone(),
             first_sent_ms: first.first_sent_ms,

@@ -1,13 +1,15 @@
 //! Existing grants: releasing, transferring, revoking, certifying and reading them.
 
 use epoch_core::Reason;
+use epoch_core::epoch_time::ms_of;
 use epoch_proto::v1;
 use epochd_machine::commands::{Release, Revoke, Transfer};
-use epochd_machine::{Outcome, ScopeState};
+use epochd_machine::{Outcome, ScopeState, State};
 use epochd_node::events::watch;
 
 use super::certify;
 use crate::auth::access::AccessTarget;
+use crate::auth::visible::VisibleScopes;
 use crate::context::Api;
 use crate::error::{ApiError, Result, unexpected};
 use crate::fields::page;
@@ -150,22 +152,32 @@ impl Api {
         let after = page::decode(request.page.as_deref())?;
         self.reserve_large_reply().await?;
         forward_unless_leader!(self, request);
-        self.admit(rpcs::LIST, AccessTarget::Prefix(prefix))?;
-        let _turn = self
-            .confirm_scan(rpcs::LIST, AccessTarget::Prefix(prefix))
-            .await?;
-        // Take the cursor before the read: a watch from it may repeat an event, but never misses
-        // one.
-        let index = self.node.consensus.view_now().applied;
+        let visible =
+            |state: &State| VisibleScopes::of(state, self.principal(state).as_ref(), prefix);
+        // A caller that may read nothing here is denied, because an empty list would look as if
+        // nothing were held.
+        let readable = request
+            .readable_only
+            .then(|| visible(&self.node.state.read()));
+        let first = readable
+            .as_ref()
+            .and_then(|readable| readable.prefixes().next());
+        let target = AccessTarget::Prefix(first.unwrap_or(prefix));
+        self.admit(rpcs::LIST, target)?;
+        let _turn = self.confirm_scan(rpcs::LIST, target).await?;
         let state = self.node.state.read();
-        let found = match request.delayed {
+        let list = |prefix: &str, limit| match request.delayed {
             true => state.list_delayed(prefix, after.as_ref(), limit),
             false => state.list(prefix, holder.as_ref(), after.as_ref(), limit),
+        };
+        let found = match request.readable_only {
+            true => visible(&state).page(limit, list),
+            false => list(prefix, limit),
         };
         Ok(v1::ListResponse {
             scopes: found.items.into_iter().map(scope_state).collect(),
             next_page: found.next.as_ref().map(page::encode),
-            cursor: watch::end_of(index).to_string(),
+            cursor: watch::end_of(state.index()).to_string(),
             delayed: request.delayed.then_some(true),
         })
     }
@@ -180,6 +192,7 @@ fn scope_state(state: ScopeState) -> v1::ScopeState {
         holder: grant.as_ref().map(|grant| grant.holder.to_string()),
         session: grant.as_ref().map(|grant| grant.session.to_string()),
         position: grant.as_ref().map(|grant| position(grant.position)),
+        granted_ms: grant.as_ref().map(|grant| ms_of(grant.epoch.get())),
         metadata: grant
             .map(|grant| grant.metadata.as_str().to_owned())
             .filter(|metadata| !metadata.is_empty()),

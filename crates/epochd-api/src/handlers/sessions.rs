@@ -7,7 +7,7 @@ use epoch_proto::{duration, v1};
 use epochd_consensus::clock;
 use epochd_machine::commands::{Close, Open};
 use epochd_machine::{
-    CommandError, Outcome, Page, SessionItem, SessionKey, SessionState, TaskKey, Ttl,
+    CommandError, Outcome, Page, SessionItem, SessionKey, SessionState, TaskKey, Ttl, Wanted,
 };
 use epochd_node::ProposeError;
 use tokio::time::Instant;
@@ -224,13 +224,17 @@ impl Api {
                     });
                 }
                 SessionItem::Wait {
-                    scope,
+                    wanted,
                     request_id,
                     ahead,
                 } => reply.waits.push(v1::SessionWait {
-                    scope: scope.to_string(),
+                    scope: wanted.first().to_string(),
                     request_id: request_id.get(),
                     ahead: u32::try_from(ahead).unwrap_or(u32::MAX),
+                    any_of: match wanted {
+                        Wanted::One(_) => None,
+                        Wanted::Any(set) => u32::try_from(set.scopes().len()).ok(),
+                    },
                 }),
             }
         }

@@ -4,8 +4,9 @@ use epoch_core::{AttemptNumber, GrantHandle, Holder, StepNumber};
 use epoch_proto::v1;
 use epochd_consensus::plant;
 use epochd_machine::commands::{GivenUp, Resume};
-use epochd_machine::{Outcome, Rule};
+use epochd_machine::{Metadata, Outcome};
 
+use super::formats::Feature;
 use crate::auth::access::AccessTarget;
 use crate::context::Api;
 use crate::error::{ApiError, Result, unexpected};
@@ -20,7 +21,7 @@ impl Api {
         parse::audience(&request.audience)?;
         let signatures = self.signer_count(request.signatures)?;
         let target = AccessTarget::Scope(&resume.scope);
-        self.require_steps(target).await?;
+        self.require(Feature::STEPS, rpcs::RESUME, target).await?;
         forward_unless_leader!(self, request);
         self.admit_in(&resume.session, rpcs::RESUME, target)?;
         self.node.check_signer_reachable()?;
@@ -39,25 +40,6 @@ impl Api {
             grant: Some(reply.await?),
             run_id: run.run_id(),
         })
-    }
-
-    /// Refuses a resume if the cluster's format has no steps. Call it before forwarding, because a
-    /// leader of 0.2.0 lacks the call.
-    async fn require_steps(&self, target: AccessTarget<'_>) -> Result<()> {
-        if !self.node.state.read().follows(Rule::STEPS) {
-            // This node may not have applied the format raise yet, so catch up before refusing.
-            Box::pin(self.admit_current(rpcs::RESUME, target, false)).await?;
-        }
-        let format = self.node.state.read().format();
-        if Rule::STEPS.holds_at(format) {
-            return Ok(());
-        }
-        let needed = Rule::STEPS.since;
-        let why = format!(
-            "a resume needs format {needed}, and this cluster is at format {format}: upgrade every \
-             node, and run `epochctl version raise --to {needed}`"
-        );
-        Err(ApiError::field("step", why))
     }
 }
 
@@ -83,6 +65,7 @@ fn parse_resume(request: &v1::ResumeRequest) -> Result<Resume> {
         .collect::<std::result::Result<_, _>>()
         .in_field("given_up")?;
     let holder = request.holder.as_deref().map(Holder::parse).transpose();
+    let metadata = request.metadata.as_deref().map(Metadata::new).transpose();
     Ok(Resume {
         scope,
         session,
@@ -93,5 +76,6 @@ fn parse_resume(request: &v1::ResumeRequest) -> Result<Resume> {
         beside_from: plant!(StepsShareEpoch, beside_from => StepNumber::FIRST),
         given_up: GivenUp::new(given_up).in_field("given_up")?,
         holder: holder.in_field("holder")?,
+        metadata: metadata.in_field("metadata")?,
     })
 }

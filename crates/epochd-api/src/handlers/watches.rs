@@ -4,11 +4,13 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use epoch_core::Reason;
+use epoch_core::epoch_time::ms_of;
+use epoch_core::{Cursor, Reason, Scope};
 use epoch_proto::v1;
+use epochd_machine::{GrantEventKind, State};
 use epochd_net::quotas::QuotaPermit;
-use epochd_node::events::watch::{WatchEvent, WatchFilter, WatchReader};
-use futures::{Stream, TryStreamExt as _};
+use epochd_node::events::watch::{WatchEvent, WatchFilter, WatchReader, end_of};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
@@ -51,6 +53,15 @@ impl Api {
     ) -> Result<impl Stream<Item = Result<v1::WatchResponse>> + Send + use<>> {
         let filter = filter(&request.scope, &request.prefix)?;
         let after = parse::optional("after", request.after.as_deref())?;
+        let followed = match (&filter, request.current) {
+            (_, false) => None,
+            (WatchFilter::Scope(scope), true) if after.is_none() => Some(scope.clone()),
+            (_, true) => {
+                let why = "it needs a scope, and excludes after; for a prefix, list its scopes, \
+                           and watch after the list's cursor";
+                return Err(ApiError::field("current", why));
+            }
+        };
         // A new watch starts at the present, so catch up first: a lagging node would start before
         // writes that the caller has seen. A resumed watch needs to catch up only if this node's state
         // would deny the caller access.
@@ -63,26 +74,32 @@ impl Api {
             let why = "this node is at its limit of watches, or this principal has half of them";
             return Err(ApiError::new(Reason::WatchLimit, why));
         };
+        let (current, after) = match followed {
+            Some(scope) => {
+                let state = self.node.state.read();
+                let cursor = end_of(state.index());
+                (Some(current_state(&state, &scope, cursor)), Some(cursor))
+            }
+            None => (None, after),
+        };
         let call = WatchCall {
             api: self.clone(),
             reader: self.node.watches.watch(filter, after),
-            is_due: true,
+            is_due: current.is_none(),
             progress: Box::pin(sleep(PROGRESS_INTERVAL)),
             stopping: Box::pin(self.node.stopping.clone().cancelled_owned()),
             leaderless_since: None,
             ahead_since: None,
             _permit: permit,
         };
-        Ok(futures::stream::unfold(
-            Some(Box::new(call)),
-            |call| async {
-                let mut call = call?;
-                let reply = call.next_reply().await;
-                let reply = call.api.count_refusal(reply);
-                let call = reply.is_ok().then_some(call);
-                Some((reply, call))
-            },
-        ))
+        let changes = futures::stream::unfold(Some(Box::new(call)), |call| async {
+            let mut call = call?;
+            let reply = call.next_reply().await;
+            let reply = call.api.count_refusal(reply);
+            let call = reply.is_ok().then_some(call);
+            Some((reply, call))
+        });
+        Ok(futures::stream::iter(current.map(Ok)).chain(changes))
     }
 
     /// The gRPC form of [`watch`](Self::watch).
@@ -172,8 +189,40 @@ fn duration_of(condition: bool, since: &mut Option<Instant>) -> Duration {
     since.map_or(Duration::ZERO, |since| since.elapsed())
 }
 
+/// Builds the first reply of a watch with `current`.
+fn current_state(state: &State, scope: &Scope, cursor: Cursor) -> v1::WatchResponse {
+    let free = v1::Event {
+        kind: "free".to_owned(),
+        scope: scope.to_string(),
+        cursor: cursor.to_string(),
+        time_ms: state.now_ms(),
+        ..v1::Event::default()
+    };
+    let event = match state.held(scope) {
+        None => free,
+        Some(grant) => v1::Event {
+            kind: "held".to_owned(),
+            epoch: grant.epoch.get(),
+            holder: Some(grant.holder.to_string()),
+            session: Some(grant.session.hash().to_string()),
+            metadata: Some(grant.terms.metadata.as_str().to_owned()),
+            granted_ms: Some(ms_of(grant.epoch.get())),
+            ..free
+        },
+    };
+    v1::WatchResponse {
+        cursor: event.cursor.clone(),
+        events: vec![event],
+    }
+}
+
 fn message(event: &WatchEvent) -> v1::Event {
     let who = event.who.as_deref();
+    // A revoke's own epoch has no holder, so `who` had the epoch that ended.
+    let epoch_of_holder = match event.kind {
+        GrantEventKind::Revoked => event.ended,
+        _ => Some(event.epoch),
+    };
     v1::Event {
         kind: event.kind.as_str().to_owned(),
         scope: event.scope.to_string(),
@@ -185,5 +234,7 @@ fn message(event: &WatchEvent) -> v1::Event {
         time_ms: event.time_ms,
         cause: event.cause.map(|cause| cause.as_str().to_owned()),
         replaced_by: event.replaced_by.map(u64::from),
+        metadata: who.map(|_| event.metadata.as_str().to_owned()),
+        granted_ms: epoch_of_holder.map(|epoch| ms_of(epoch.get())),
     }
 }

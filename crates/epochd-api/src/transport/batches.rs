@@ -10,10 +10,11 @@ mod unit;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use epoch_core::{Reason, Scope};
+use epoch_core::Reason;
 use epoch_proto::batch::UNANSWERED_MAX;
 use epoch_proto::v1::batch_service_server::BatchService;
 use epoch_proto::v1::{AnswerBatch, BatchedAnswer, BatchedCall, CallBatch};
+use epochd_machine::Wanted;
 use epochd_net::quotas::QuotaPermit;
 use epochd_node::calls_worth_running;
 use prost::Message as _;
@@ -22,7 +23,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::auth::access::AccessTarget;
 use crate::context::Api;
 use crate::error::ApiError;
 use crate::fields::reply::ReplyStream;
@@ -79,16 +79,16 @@ pub(crate) fn send_alone(why: &str) -> ApiError {
 impl Api {
     /// Whether an acquire that is willing to wait may run in a batch. It may if it is likely to be
     /// granted at once.
-    pub(crate) fn may_batch_wait(&self, scope: &Scope) -> bool {
+    pub(crate) fn may_batch_wait(&self, wanted: &Wanted) -> bool {
         let caller = self.known_caller().flatten();
         // Check the permission first, so that an unauthorised caller learns nothing about the
         // scope's state.
-        self.is_permitted(rpcs::ACQUIRE, AccessTarget::Scope(scope)) && {
+        self.is_permitted(rpcs::ACQUIRE, wanted.into()) && {
             let state = self.node.state.read();
             // Exclude rate-limited callers: an acquire that loses a race is sent again unbatched,
             // and would count twice.
             let rate = caller.and_then(|who| state.limits(&who).requests_per_second);
-            rate.is_none() && state.held(scope).is_none()
+            rate.is_none() && !state.is_taken(wanted)
         }
     }
 }

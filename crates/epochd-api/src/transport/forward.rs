@@ -111,6 +111,8 @@ impl<'a> RemoteLeader<'a> {
     /// is unknown.
     pub(crate) async fn forward<R: Unary>(self, request: R) -> Result<R::Reply> {
         let reply = self.forward_encoded(R::PATH, request.encode_to_vec());
+        // A wait can last for hours, and must not keep its set of scopes for that long.
+        drop(request);
         unary::decode(&reply.await?).map_err(ApiError::from_leader)
     }
 

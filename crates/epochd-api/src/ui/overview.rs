@@ -12,10 +12,11 @@ use epoch_proto::v1;
 use epochd_machine::{ScopeState, State, Verb};
 use epochd_node::Node;
 
+use crate::auth::visible::VisibleScopes;
 use crate::ui::access::PAGE;
 use crate::ui::handovers::{self, Handover};
 use crate::ui::reading::Reading;
-use crate::ui::selection::{Selection, VisibleScopes, scope_query};
+use crate::ui::selection::{Selection, scope_query};
 use crate::ui::text;
 
 const SCOPE_ROWS: usize = 25;
@@ -177,23 +178,10 @@ fn held_scopes(
     visible: &VisibleScopes,
     after: Option<&Scope>,
 ) -> (Vec<ScopeState>, Option<Scope>) {
-    let mut scopes = Vec::new();
-    for prefix in visible.prefixes() {
-        // Ask for one more row than fits, to learn whether there is a next page.
-        let page = state.list(prefix, None, after, SCOPE_ROWS + 1 - scopes.len());
-        scopes.extend(page.items);
-        if scopes.len() > SCOPE_ROWS {
-            scopes.truncate(SCOPE_ROWS);
-            let last = scopes.last().map(|last| last.scope.clone());
-            return (scopes, last);
-        }
-        if page.next.is_some() {
-            // The list stopped early, after scanning many free scopes. Continue from there on the
-            // next page.
-            return (scopes, page.next);
-        }
-    }
-    (scopes, None)
+    let page = visible.page(SCOPE_ROWS, |prefix, limit| {
+        state.list(prefix, None, after, limit)
+    });
+    (page.items, page.next)
 }
 
 fn longest_queues(state: &State, visible: &VisibleScopes) -> Queues {

@@ -4,8 +4,8 @@
 use epoch_core::{Epoch, Principal, RequestId, Scope, SessionId};
 
 use crate::{
-    CommandError, GrantTerms, IssuedGrant, Limits, QUEUE_MAX, SESSIONS_MAX, ScopeRow, SessionKey,
-    SpentAs, State, Usage, Verb, WAITS_MAX, epoch_rule, grants_max,
+    CommandError, GrantTerms, IssuedGrant, Limits, QUEUE_MAX, Queue, SESSIONS_MAX, ScopeRow,
+    SessionKey, SpentAs, State, Usage, Verb, WAITS_MAX, Wanted, epoch_rule, grants_max,
 };
 
 type Checked = Result<(), CommandError>;
@@ -29,7 +29,7 @@ impl State {
     /// spent.
     pub fn request(
         &self,
-        scope: &Scope,
+        wanted: &Wanted,
         session: &SessionId,
         request_id: RequestId,
         terms: &GrantTerms,
@@ -41,13 +41,13 @@ impl State {
             .ok_or(CommandError::SessionExpired)?
             .forgotten;
         if let Some(grant) = self.granted(key, request_id) {
-            let same = grant.scope == *scope && grant.terms == *terms;
+            let same = wanted.contains(&grant.scope) && grant.terms == *terms;
             return same
                 .then(|| RequestStatus::Granted(Box::new(grant)))
                 .ok_or(reused);
         }
         if let Some(wait) = self.rows.waits.index.by_request.get(&(key, request_id)) {
-            let same = wait.scope == *scope
+            let same = wait.queue == wanted.queue()
                 && self
                     .rows
                     .waits
@@ -56,10 +56,13 @@ impl State {
             return same.then_some(RequestStatus::Waiting).ok_or(reused);
         }
         match self.rows.spent.get(&(key, request_id)) {
-            Some(spent) if spent.scope != *scope => Err(reused),
+            Some(spent) if spent.scope.iter().any(|scope| !wanted.contains(scope)) => Err(reused),
             Some(spent) => Err(match spent.spent_as {
                 SpentAs::Grant => CommandError::Superseded {
-                    epoch: self.last_epoch(scope),
+                    epoch: spent
+                        .scope
+                        .as_ref()
+                        .and_then(|scope| self.last_epoch(scope)),
                 },
                 SpentAs::WaitExpired => CommandError::WaitExpired,
                 SpentAs::WaitCancelled => CommandError::WaitCancelled,
@@ -132,6 +135,16 @@ impl State {
         ensure(allowed, CommandError::PermissionDenied)
     }
 
+    /// Like [`check_may_acquire`](Self::check_may_acquire), for each scope that is wanted.
+    pub(crate) fn check_may_acquire_all(&self, session: &SessionId, wanted: &Wanted) -> Checked {
+        let Wanted::Any(set) = wanted else {
+            return self.check_may_acquire(session, wanted.first());
+        };
+        let session = self.session(session).ok_or(CommandError::SessionExpired)?;
+        let allowed = self.allows_set(session.principal.as_ref(), Verb::Acquire, set);
+        ensure(allowed, CommandError::PermissionDenied)
+    }
+
     /// Checks that a session could be granted the scope without waiting, given the scope's row.
     pub(crate) fn check_available(
         &self,
@@ -147,7 +160,8 @@ impl State {
             CommandError::AlreadyHeld { epoch },
         )?;
         ensure(
-            self.wait_for(scope, session).is_none(),
+            self.wait_in(&Queue::Scope(scope.clone()), session)
+                .is_none(),
             CommandError::AlreadyWaiting,
         )?;
         ensure(row.held().is_none(), CommandError::ScopeHeld { epoch })?;
@@ -193,7 +207,7 @@ impl State {
         )
     }
 
-    pub(crate) fn check_room_for_wait(&self, session: SessionKey, scope: &Scope) -> Checked {
+    pub(crate) fn check_room_for_wait(&self, session: SessionKey, queue: &Queue) -> Checked {
         self.check_grant_quota(session, 1)?;
         let (usage, limits) = self.quota(self.principal_of(session));
         ensure(
@@ -201,7 +215,7 @@ impl State {
             CommandError::PrincipalWaitLimit,
         )?;
         ensure(
-            self.queue_length(scope) < QUEUE_MAX,
+            self.own_queue_length(queue) < QUEUE_MAX,
             CommandError::QueueFull,
         )?;
         ensure(self.rows.waits.len() < WAITS_MAX, CommandError::WaitLimit)

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use epoch_core::{Cursor, Epoch, Holder, Principal, RequestId, Scope, SessionId};
+use epoch_core::{Cursor, Epoch, Holder, Principal, RequestId, Scope};
 use epochd_history::Cause;
 
 use crate::{
     Applying, CommandError, CurrentGrant, GrantEvent, GrantEventKind, GrantOrigin, GrantTerms,
-    IssuedGrant, LockDelay, ScopeRow, ScopeStatus, SessionKey, SessionState, SpentAs, StateEvent,
-    WaitEnd, WaitRow,
+    IssuedGrant, LockDelay, Metadata, ScopeRow, ScopeStatus, SessionKey, SessionState, SpentAs,
+    StateEvent, WaitEnd, WaitRow, Wanted,
 };
 
 impl Applying<'_> {
@@ -103,7 +103,9 @@ impl Applying<'_> {
             cause,
             request_id,
             who: Some((grant.holder.clone(), grant.session)),
+            metadata: grant.terms.metadata.clone(),
             from: before.map(|(from, _)| from),
+            ended_for: replaced.and_then(|(from, _)| self.state.principal_of(from).cloned()),
             ..self.grant_event(kind, scope, epoch)
         };
         self.events.push(StateEvent::Grant(event));
@@ -115,8 +117,12 @@ impl Applying<'_> {
         if let Some(held) = self.state.rows.scopes.get(scope).and_then(ScopeRow::held)
             && let Some(request_id) = held.request_id
         {
-            self.state
-                .spend(held.session(), request_id, scope.clone(), SpentAs::Grant);
+            self.state.spend(
+                held.session(),
+                request_id,
+                Some(scope.clone()),
+                SpentAs::Grant,
+            );
         }
     }
 
@@ -127,15 +133,20 @@ impl Applying<'_> {
         kind: GrantEventKind,
         scope: &Scope,
         epoch: Epoch,
-        grant: Option<(Epoch, (Holder, SessionId))>,
+        grant: Option<&IssuedGrant>,
         cause: Cause,
         by: Option<&Principal>,
     ) {
         let mut event = self.grant_event(kind, scope, epoch);
-        if cause == Cause::Replaced
-            && let Some((_, (_, session))) = &grant
-        {
-            event.replaced_by = self.state.replaced_by(session.into());
+        if let Some(grant) = grant {
+            let session = SessionKey::from(&grant.session);
+            event.ended = Some(grant.epoch);
+            event.ended_for = self.state.principal_of(session).cloned();
+            event.who = Some((grant.holder.clone(), grant.session));
+            event.metadata = grant.terms.metadata.clone();
+            if cause == Cause::Replaced {
+                event.replaced_by = self.state.replaced_by(session);
+            }
         }
         let attempt = event.replaced_by.map(|number| number.to_string());
         event.cause = self.log_end(
@@ -143,7 +154,6 @@ impl Applying<'_> {
             cause,
             attempt.as_deref().or(by.map(Principal::as_str)),
         );
-        (event.ended, event.who) = grant.unzip();
         self.events.push(StateEvent::Grant(event));
     }
 
@@ -163,11 +173,13 @@ impl Applying<'_> {
             replaced_by: None,
             request_id: None,
             who: None,
+            metadata: Metadata::default(),
+            ended_for: None,
             from: None,
         }
     }
 
-    /// Frees a scope at `epoch`, and grants it to the first waiter if there is one.
+    /// Frees a scope at `epoch`, and grants it to the earliest wait that wants it, if there is one.
     pub(crate) fn hand_over(&mut self, scope: &Scope, epoch: Epoch) {
         // If no epoch can be issued now, reserve the scope for its waiters with a short delay.
         // Otherwise a newcomer could overtake them later.
@@ -246,25 +258,35 @@ impl Applying<'_> {
         request_id: RequestId,
         end: WaitEnd,
     ) -> Option<WaitRow> {
-        let (scope, wait) = self.state.remove_wait(session, request_id)?;
-        let mut spend = |how| self.state.spend(session, request_id, scope.clone(), how);
+        let (wanted, wait) = self.state.remove_wait(session, request_id)?;
+        let scope = match &wanted {
+            Wanted::One(scope) => Some(scope),
+            Wanted::Any(_) => None,
+        };
+        let mut spend = |how| self.state.spend(session, request_id, scope.cloned(), how);
         match end {
             WaitEnd::Expired => spend(SpentAs::WaitExpired),
             WaitEnd::Cancelled => spend(SpentAs::WaitCancelled),
             WaitEnd::Granted | WaitEnd::SessionEnded => {}
         }
+        let now_ms = self.state.now_ms;
         self.events.push(StateEvent::WaitEnded {
-            scope,
+            wanted,
             session,
+            principal: self.state.principal_of(session).cloned(),
             request_id,
             end,
+            waited_ms: wait
+                .since_ms
+                .map(|since| now_ms.saturating_sub(since.get())),
         });
         Some(wait)
     }
 
     /// Cancels the waits that permissions no longer allow: those of one principal, or of all. It checks
     /// only as many waits as the entry's allowance covers. Forbidden waits beyond that number stay
-    /// queued but are never granted. They end when their calls end.
+    /// queued but are never granted. They end when their calls end. Of a set, it checks only the
+    /// first scope; a handover checks the scope that it grants.
     pub(crate) fn end_forbidden_waits(&mut self, of: Option<&Principal>) {
         let state = &*self.state;
         if of.is_some_and(|principal| state.usage(principal).waits == 0) {
@@ -273,7 +295,9 @@ impl Applying<'_> {
         let allowed = self.allowance.take_ends(state.rows.waits.len());
         let forbidden = state.rows.waits.iter().take(allowed).filter(|(key, wait)| {
             (of.is_none() || state.principal_of(wait.session) == of)
-                && !state.session_may_acquire(wait.session, &key.scope)
+                && state
+                    .wanted_by(&key.queue)
+                    .is_some_and(|wanted| !state.session_may_acquire(wait.session, wanted.first()))
         });
         for wait in forbidden.map(|(_, wait)| wait.clone()).collect::<Vec<_>>() {
             self.end_wait(wait.session, wait.request_id, WaitEnd::Cancelled);

@@ -134,8 +134,7 @@ impl Applying<'_> {
             let scope = &grant.scope;
             let epoch = grant.epoch;
             let delay = grant.terms.lock_delay;
-            let ended = Some((epoch, (grant.holder, grant.session)));
-            self.grant_ended(kind, scope, epoch, ended, cause, None);
+            self.grant_ended(kind, scope, epoch, Some(&grant), cause, None);
             match expired && !delay.is_zero() {
                 true => self.begin_delay(scope, epoch, delay, self.state.delay_owner(session)),
                 false => self.hand_over(scope, epoch),

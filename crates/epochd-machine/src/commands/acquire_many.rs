@@ -4,7 +4,7 @@ use epoch_core::{RequestId, Scope, SessionId};
 
 use crate::{
     Applying, CommandError, CommandKind, CommandResult, GrantTerms, Outcome, RequestStatus,
-    SessionKey, Stored, stored_struct, stored_value,
+    SessionKey, Stored, Wanted, stored_struct, stored_value,
 };
 
 /// Grants all of the scopes, or none of them. It never waits.
@@ -40,7 +40,8 @@ impl CommandKind for AcquireMany {
             .map_err(|_too_high| CommandError::RequestIdsOver)?;
         let mut grants = Vec::new();
         for (scope, id) in self.scopes.iter().zip(&ids) {
-            match cx.state.request(scope, &self.session, *id, &self.terms)? {
+            let wanted = Wanted::One(scope.clone());
+            match cx.state.request(&wanted, &self.session, *id, &self.terms)? {
                 RequestStatus::New => {}
                 RequestStatus::Granted(grant) => grants.push(*grant),
                 RequestStatus::Waiting => return Err(CommandError::RequestIdReused),

@@ -5,8 +5,8 @@ use epoch_core::{RequestId, Scope};
 use super::{Acquire, Open};
 use crate::rows::recent_open::RecentOpenKey;
 use crate::{
-    Applying, CommandKind, CommandResult, Format, GrantTerms, Outcome, RequestStatus, Rule, Wait,
-    stored_struct,
+    Applying, CommandKind, CommandResult, DecodeError, Format, GrantTerms, Outcome, Rule, Stored,
+    Wait, WantedRef, field, proto,
 };
 
 /// An [`Open`], and then an [`Acquire`] that does not wait.
@@ -17,8 +17,8 @@ use crate::{
 pub struct OpenAndAcquire {
     /// The session.
     pub open: Open,
-    /// The scope.
-    pub scope: Scope,
+    /// The scope, or the set.
+    pub wanted: WantedRef,
     /// The client's id for this acquire.
     pub request_id: RequestId,
     /// The lock delay and metadata.
@@ -28,31 +28,51 @@ pub struct OpenAndAcquire {
     pub first_sent_ms: u64,
 }
 
-stored_struct!(OpenAndAcquire as OpenAndAcquire {
-    open,
-    scope,
-    request_id,
-    terms,
-    first_sent_ms
-});
+impl Stored<proto::OpenAndAcquire> for OpenAndAcquire {
+    fn store(&self) -> proto::OpenAndAcquire {
+        let (scope, any_of) = self.wanted.store();
+        proto::OpenAndAcquire {
+            open: self.open.store(),
+            scope,
+            any_of,
+            request_id: self.request_id.store(),
+            terms: self.terms.store(),
+            first_sent_ms: self.first_sent_ms,
+        }
+    }
+
+    fn parse_stored(message: proto::OpenAndAcquire) -> Result<Self, DecodeError> {
+        Ok(Self {
+            open: field!(message.open),
+            wanted: WantedRef::parse_stored((message.scope, message.any_of))?,
+            request_id: field!(message.request_id),
+            terms: field!(message.terms),
+            first_sent_ms: message.first_sent_ms,
+        })
+    }
+}
 
 impl CommandKind for OpenAndAcquire {
     fn format(&self) -> Format {
-        Rule::OPEN_AND_ACQUIRE.since
+        Rule::OPEN_AND_ACQUIRE.since.max(self.wanted.format())
     }
 
     fn scopes(&self) -> &[Scope] {
-        std::slice::from_ref(&self.scope)
+        self.wanted.one().map_or(&[], std::slice::from_ref)
+    }
+
+    fn scope_count(&self) -> usize {
+        self.wanted.weight()
     }
 
     fn weight(&self) -> usize {
-        self.open.weight()
+        self.open.weight().max(self.wanted.weight())
     }
 
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
         let (session, new) = self.open.find_or_create(cx)?;
         let acquire = Acquire {
-            scope: self.scope.clone(),
+            wanted: self.wanted.clone(),
             session,
             request_id: self.request_id,
             terms: self.terms.clone(),
@@ -66,10 +86,8 @@ impl CommandKind for OpenAndAcquire {
         // If this is a retry, and the first try's grant is still current, run the acquire again: it
         // repeats its checks, and returns that grant.
         let is_granted = || {
-            let status = cx
-                .state
-                .request(&self.scope, &session, self.request_id, &self.terms);
-            matches!(status, Ok(RequestStatus::Granted(_)))
+            let granted = cx.state.granted((&session).into(), self.request_id);
+            granted.is_some()
         };
         let acquired = (is_first_try || is_granted()).then(|| acquire.apply(cx));
         let grant = match acquired {

@@ -44,23 +44,22 @@ impl CommandKind for Release {
             }
             found => found?,
         };
-        let scope = grant.scope;
+        let scope = &grant.scope;
         let epoch = self.epoch;
-        let who = (grant.holder, grant.session);
-        cx.spend_grant(&scope);
+        cx.spend_grant(scope);
         let cause = match self.unclaimed {
             true => Cause::Unclaimed,
             false => Cause::Released,
         };
         cx.grant_ended(
             GrantEventKind::Released,
-            &scope,
+            scope,
             epoch,
-            Some((epoch, who)),
+            Some(&grant),
             cause,
             None,
         );
-        cx.hand_over(&scope, epoch);
+        cx.hand_over(scope, epoch);
         Ok(Outcome::Released { released: true })
     }
 }

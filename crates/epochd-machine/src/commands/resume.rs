@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use epoch_core::{AttemptNumber, Epoch, Holder, RequestId, Scope, SessionId, StepNumber};
 
 use crate::{
-    Applying, CommandError, CommandKind, CommandResult, Format, IssuedGrant, Outcome, Rule, Run,
-    STEPS_MAX, ScopeRow, SessionKey, State, StepRow, Stored, stored_struct, stored_value,
+    Applying, CommandError, CommandKind, CommandResult, Format, IssuedGrant, Metadata, Outcome,
+    Rule, Run, STEPS_MAX, ScopeRow, SessionKey, State, StepRow, Stored, stored_struct,
+    stored_value,
 };
 
 /// The most steps that one resume can give up.
@@ -65,9 +66,11 @@ pub struct Resume {
     pub given_up: GivenUp,
     /// The session's holder from now on.
     pub holder: Option<Holder>,
+    /// The grant's metadata from now on.
+    pub metadata: Option<Metadata>,
 }
 
-stored_struct!(Resume as Resume { scope, session, first_epoch, request_id, step, attempt, beside_from, given_up, holder });
+stored_struct!(Resume as Resume { scope, session, first_epoch, request_id, step, attempt, beside_from, given_up, holder, metadata });
 
 impl CommandKind for Resume {
     fn format(&self) -> Format {
@@ -81,7 +84,7 @@ impl CommandKind for Resume {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
         let state = &*cx.state;
         let session = SessionKey::from(&self.session);
-        let (grant, run) = self.grant_of_run(state)?;
+        let (mut grant, run) = self.grant_of_run(state)?;
         let own = self.own_row(state, run)?;
         if own.is_some_and(|own| own.running == Some(self.request_id)) {
             return Ok(Outcome::Granted { grant, new: false });
@@ -103,8 +106,13 @@ impl CommandKind for Resume {
         }
         let ended = kept.iter().filter(|(step, _)| self.ends(*step));
         let ends_an_attempt = ended.chain(&passed).any(|(_, row)| row.running.is_some());
+        let metadata = self.metadata.as_ref();
+        let metadata = metadata.filter(|new| **new != grant.terms.metadata);
         // A run's first resume ends the step that acquired the grant.
-        let new = ends_an_attempt || run.is_none() || holder.is_some();
+        let new = ends_an_attempt || run.is_none() || holder.is_some() || metadata.is_some();
+        if let Some(metadata) = metadata {
+            grant.terms.metadata = metadata.clone();
+        }
         let passed: Vec<_> = passed.into_iter().map(|(step, _)| step).collect();
         let row = StepRow::after(own, self.attempt, self.request_id);
         let grant = match new {
@@ -225,6 +233,7 @@ mod tests {
             beside_from: step(2),
             given_up: GivenUp::new(vec![step(4), step(3)]).unwrap(),
             holder: Holder::parse("agent").ok(),
+            metadata: None,
         };
         assert_command(
             command,

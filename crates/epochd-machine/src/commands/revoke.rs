@@ -35,9 +35,9 @@ impl Revoke {
     fn revoke(&self, cx: &mut Applying<'_>) -> CommandResult {
         let scope = cx.state.interned(&self.scope);
         let row = cx.state.rows.scopes.get(&scope);
-        let held = row.and_then(|row| Some((row.epoch, cx.state.holder_of(row.holder()?)?)));
+        let held = row.and_then(|row| cx.state.grant_of(&scope, row));
         if let Some(expected) = self.epoch
-            && held.as_ref().is_none_or(|(epoch, _)| *epoch != expected)
+            && held.as_ref().is_none_or(|grant| grant.epoch != expected)
         {
             return Err(cx.state.why_not_current(row, expected));
         }
@@ -49,7 +49,7 @@ impl Revoke {
             GrantEventKind::Revoked,
             &scope,
             epoch,
-            held,
+            held.as_ref(),
             Cause::Revoked,
             by,
         );

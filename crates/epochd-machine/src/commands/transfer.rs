@@ -45,14 +45,16 @@ impl CommandKind for Transfer {
             return Err(CommandError::TargetIsSelf);
         }
         let scope = grant.scope;
-        let request_id = state.wait_for(&scope, target);
+        let request_id = state
+            .queues_for(&scope)
+            .find_map(|queue| state.wait_in(&queue, target));
         if request_id.is_none() && state.principal_of(target) != state.principal_of(from) {
             state.check_grant_quota(target, 1)?;
         }
         let epoch = cx.next_epoch(Some(self.epoch))?;
         cx.spend_grant(&scope);
-        // If the target is waiting for the scope, this grant answers that wait, and gets the wait's
-        // terms.
+        // If the target is waiting for the scope, or for a set with it, this grant answers that wait,
+        // and gets the wait's terms.
         let wait = request_id.and_then(|id| cx.end_wait(target, id, WaitEnd::Granted));
         let terms = wait.map_or(grant.terms, |wait| wait.terms);
         cx.grant(&scope, epoch, target, request_id, terms, before)?;

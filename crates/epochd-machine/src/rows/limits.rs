@@ -129,6 +129,23 @@ impl State {
         self.rows.limits.get(principal).copied().unwrap_or_default()
     }
 
+    /// What each principal that has sessions has, and last what the sessions without one have.
+    pub fn usages(&self) -> impl Iterator<Item = (Option<&Principal>, Usage)> {
+        let usages = &self.rows.sessions.index.usage;
+        let rest = |all: usize, of: fn(&Usage) -> u32| {
+            let all = u32::try_from(all).unwrap_or(u32::MAX);
+            all.saturating_sub(usages.values().map(of).sum())
+        };
+        let counts = self.counts();
+        let unnamed = Usage {
+            sessions: rest(counts.sessions, |usage| usage.sessions),
+            grants: rest(counts.grants, |usage| usage.grants),
+            waits: rest(counts.waits, |usage| usage.waits),
+        };
+        let named = usages.iter().map(|(who, usage)| (Some(who), *usage));
+        named.chain([(None, unnamed)])
+    }
+
     /// What a principal has.
     #[must_use]
     pub fn usage(&self, principal: &Principal) -> Usage {

@@ -4,8 +4,8 @@
 use epoch_core::{RequestId, Scope};
 
 use crate::{
-    DecodeError, LoadError, Loader, RowHasher, RowKind, SessionKey, SessionState, State, Stored,
-    field, proto, stored_value,
+    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, Rule, SessionKey, SessionState,
+    State, Stored, field, proto, stored_value,
 };
 
 /// How many spent request ids are kept for each session. Older ids are refused as too old.
@@ -13,7 +13,8 @@ pub const SPENT_IDS_KEPT: u32 = 1_024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SpentRow {
-    pub(crate) scope: Scope,
+    /// `None` if the request was for a set of scopes, and got no grant.
+    pub(crate) scope: Option<Scope>,
     pub(crate) spent_as: SpentAs,
 }
 
@@ -79,7 +80,7 @@ impl RowKind for SpentRow {
     fn hash(&self, (session, request_id): &Self::Key, hasher: &mut RowHasher) {
         hasher.bytes(&[3]).session(*session).u64(request_id.get());
         hasher
-            .text(self.scope.as_str())
+            .text(self.scope.as_ref().map_or("", Scope::as_str))
             .bytes(&[self.spent_as.number()]);
     }
 
@@ -98,6 +99,10 @@ impl RowKind for SpentRow {
             .spend(key, request_id, self.scope, self.spent_as);
         Ok(())
     }
+
+    fn format(&self) -> Format {
+        Rule::SETS.format_if(self.scope.is_none())
+    }
 }
 
 impl State {
@@ -106,7 +111,7 @@ impl State {
         &mut self,
         key: SessionKey,
         request_id: RequestId,
-        scope: Scope,
+        scope: Option<Scope>,
         spent_as: SpentAs,
     ) {
         let old = self
@@ -141,7 +146,7 @@ impl State {
     ) -> Result<&SessionState, LoadError> {
         let is_used = |id: &RequestId| {
             self.rows.spent.contains_key(&(key, *id))
-                || self.wait(key, *id).is_some()
+                || self.rows.waits.index.by_request.contains_key(&(key, *id))
                 || self.scope_held_by(key, *id).is_some()
         };
         if let Some(request_id) = request_id.filter(is_used) {
@@ -159,7 +164,7 @@ pub(crate) mod tests {
     use crate::tests::golden::{assert_invalid, assert_row, key, request_id, scope};
 
     pub(crate) fn sample() -> AnyRow {
-        let scope = scope("reports/free");
+        let scope = Some(scope("reports/free"));
         let spent_as = SpentAs::WaitExpired;
         AnyRow::Spent((key(3, 1), request_id(5)), SpentRow { scope, spent_as })
     }

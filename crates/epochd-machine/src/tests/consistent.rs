@@ -45,9 +45,9 @@ fn totals(state: &State) -> CheckResult {
     }
     for (key, wait) in state.rows.waits.iter() {
         owned.entry(wait.session).or_default().waits += 1;
-        let length = state.queue(&key.scope).count();
+        let length = state.own_queue(key.queue.clone()).count();
         ensure!(
-            length == state.queue_length(&key.scope) && length <= QUEUE_MAX,
+            length == state.own_queue_length(&key.queue) && length <= QUEUE_MAX,
             "{length} wait at {key:?}"
         );
     }

@@ -148,7 +148,7 @@ fn spent(index: u64, offset: u32, id: u64) -> AnyRow {
 
 fn wait(name: &str, index: u64, offset: u32, id: u64) -> AnyRow {
     sample!(wait, Wait(at, row) => {
-        at.scope = scope(name);
+        at.queue = crate::Queue::Scope(scope(name));
         at.index = 40;
         row.session = key(index, offset);
         row.request_id = request_id(id);

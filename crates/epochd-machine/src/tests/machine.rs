@@ -101,7 +101,7 @@ impl TestMachine {
 
     pub(super) fn try_acquire(&mut self, name: &str, session: SessionId, id: u64) -> Outcome {
         self.one(Command::Acquire(Acquire {
-            scope: scope(name),
+            wanted: scope(name).into(),
             session,
             request_id: RequestId::new(id).unwrap(),
             terms: GrantTerms::default(),

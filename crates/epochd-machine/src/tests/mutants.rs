@@ -99,6 +99,8 @@ mutants! {
     keeps_the_old_digest_after_a_transfer: CLIENTS, 1, ["state"];
 
     serves_the_last_waiter_first: CLIENTS, 1, ["events: granted out of turn"];
+    passes_over_the_waits_for_sets: SETS, 1, ["events: granted out of turn", "events: a wanted scope is idle"];
+    removes_a_set_that_has_waits: SETS, 1, ["state"];
     reports_a_granted_wait_as_cancelled: CLIENTS, 1, ["events"];
     keeps_the_waits_of_ended_sessions: CLIENTS, 1, ["events", "state"];
     queues_a_retry_again: CLIENTS, 1, ["no-op", "events", "state"];

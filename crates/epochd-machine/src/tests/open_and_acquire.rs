@@ -27,7 +27,7 @@ fn call(open_id: u128, name: &str) -> OpenAndAcquire {
             holder_key: None,
             attempt: None,
         },
-        scope: scope(name),
+        wanted: scope(name).into(),
         request_id: RequestId::new(1).unwrap(),
         terms: GrantTerms::default(),
         first_sent_ms: WALL_MS,

@@ -88,9 +88,9 @@ fn no_ops_change_nothing(step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResu
     // A change of permissions has an effect even when it is repeated: it cancels any waits that are
     // no longer permitted, but that an earlier entry did not get to cancel.
     let is_leftover = |event: &StateEvent| match event {
-        StateEvent::WaitEnded { scope, session, .. } => {
-            !step.before.session_may_acquire(*session, scope)
-        }
+        StateEvent::WaitEnded {
+            wanted, session, ..
+        } => !step.before.session_may_acquire(*session, wanted.first()),
         _ => false,
     };
     let ended_leftovers = !events.is_empty() && events.iter().all(is_leftover);
@@ -134,6 +134,7 @@ fn is_no_op(outcome: &Outcome) -> bool {
         Outcome::Refused(_)
             | Outcome::RefusedMany { .. }
             | Outcome::Waiting
+            | Outcome::SetUnknown
             | Outcome::Granted { new: false, .. }
             | Outcome::GrantedMany { new: false, .. }
             | Outcome::Transferred { new: false, .. }

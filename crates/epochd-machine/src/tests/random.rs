@@ -4,7 +4,9 @@ mod trust;
 
 use std::num::NonZeroU64;
 
-use epoch_core::{Epoch, Holder, IntentId, OpenId, Principal, RequestId, Scope, SessionId};
+use epoch_core::{
+    Epoch, Holder, IntentId, OpenId, Principal, RequestId, Scope, ScopeSet, SessionId,
+};
 use uuid::Uuid;
 
 use super::golden::attempt;
@@ -15,8 +17,8 @@ use crate::commands::{
 };
 use crate::{
     Command, Format, GrantEvent, GrantEventKind, GrantTerms, IntentDigest, Limits, LockDelay,
-    Metadata, Outcome, Permission, Prefix, RecordTtl, Scopes, SessionKey, State, StateEvent,
-    TokenHash, TokenLabel, Ttl, Value, Verbs, Wait,
+    Metadata, Outcome, Permission, Prefix, RecordTtl, Scopes, SessionKey, SetId, State, StateEvent,
+    TokenHash, TokenLabel, Ttl, Value, Verbs, Wait, Wanted, WantedRef,
 };
 use trust::trust_command;
 
@@ -66,6 +68,8 @@ pub(super) struct Workload {
     pub(super) orders_writes: bool,
     /// Whether sessions name tasks. That needs format 4.
     attempts: bool,
+    /// With `sweeps`, whether the run is at format 6, where acquires name sets.
+    pub(super) sets: bool,
 }
 
 impl Workload {
@@ -74,6 +78,10 @@ impl Workload {
         sweeps: true,
         orders_writes: true,
         ..Self::CLIENTS
+    };
+    pub(super) const SETS: Self = Self {
+        sets: true,
+        ..Self::NEWEST
     };
     pub(super) const PRINCIPALS: Self = Self::new(Some(12), None);
     pub(super) const OPERATORS: Self = Self::new(Some(2), Some(3));
@@ -90,6 +98,7 @@ impl Workload {
             sweeps: false,
             orders_writes: false,
             attempts: false,
+            sets: false,
         }
     }
 
@@ -99,6 +108,7 @@ impl Workload {
             sweeps: seed % 2 == 1,
             orders_writes: seed % 8 != 7,
             attempts: seed % 4 == 3,
+            sets: matches!(seed % 8, 3 | 5),
             ..Self::new(every(3), every(2))
         }
     }
@@ -113,7 +123,7 @@ type BelievedGrant = (Scope, SessionId, Epoch);
 pub(super) struct CommandSource {
     sessions: Vec<SessionId>,
     believed: Vec<BelievedGrant>,
-    waits: Vec<(Scope, SessionKey, RequestId)>,
+    waits: Vec<(Option<Scope>, SessionKey, RequestId)>,
     delays: Vec<(Scope, Epoch)>,
     /// Commands whose answer was lost.
     unanswered: Vec<Command>,
@@ -151,12 +161,13 @@ impl CommandSource {
                     push_bounded(&mut self.believed, believed, Self::KNOWN_MAX);
                 }
                 StateEvent::WaitBegun {
-                    scope,
+                    wanted,
                     session,
                     request_id,
                     ..
                 } => {
-                    let wait = (scope.clone(), *session, *request_id);
+                    let scope = matches!(wanted, Wanted::One(_)).then(|| wanted.first().clone());
+                    let wait = (scope, *session, *request_id);
                     push_bounded(&mut self.waits, wait, Self::KNOWN_MAX);
                 }
                 // One client in eight keeps using its ended session.
@@ -261,8 +272,12 @@ impl CommandSource {
 
     fn acquire(&mut self, random: &mut Random) -> Command {
         let request_id = self.request_id(random);
+        let wanted = match self.workload.sets && random.one_in(2) {
+            true => any_of(random),
+            false => scope(random).into(),
+        };
         Command::Acquire(Acquire {
-            scope: scope(random),
+            wanted,
             session: self.session(random),
             request_id,
             terms: terms(random),
@@ -287,7 +302,7 @@ impl CommandSource {
         })
     }
 
-    fn known_wait(&mut self, random: &mut Random) -> (Scope, SessionId, RequestId) {
+    fn known_wait(&mut self, random: &mut Random) -> (Option<Scope>, SessionId, RequestId) {
         let known = random.of(&self.waits).cloned();
         if let Some((scope, session, request_id)) = known
             && !random.one_in(6)
@@ -298,7 +313,9 @@ impl CommandSource {
             }
         }
         let session = self.session(random);
-        (scope(random), session, self.request_id(random))
+        let names_scope = !(self.workload.sets && random.one_in(2));
+        let scope = names_scope.then(|| scope(random));
+        (scope, session, self.request_id(random))
     }
 
     fn cancel_wait(&mut self, random: &mut Random) -> Command {
@@ -440,6 +457,37 @@ fn near(random: &mut Random, epoch: Epoch) -> Epoch {
         2
     };
     Epoch::new((epoch.get() + off).saturating_sub(2)).unwrap_or(epoch)
+}
+
+/// Sets that overlap: each has one to three neighbouring scopes.
+static SETS: std::sync::LazyLock<Vec<ScopeSet>> = std::sync::LazyLock::new(|| {
+    let mut random = Random::new(0);
+    let scopes: std::collections::BTreeSet<_> = (0..100).map(|_| scope(&mut random)).collect();
+    let scopes = Vec::from_iter(scopes);
+    let windows = (1..=3).flat_map(|length| scopes.windows(length));
+    windows
+        .map(|window| ScopeSet::new(window.to_vec()).unwrap())
+        .collect()
+});
+
+/// Picks a set. A command may name it by its id although the state does not have it.
+fn any_of(random: &mut Random) -> WantedRef {
+    let set = random.of(&SETS).unwrap();
+    match random.one_in(4) {
+        true => WantedRef::StoredSet(SetId::of(set)),
+        false => WantedRef::Given(Wanted::Any(set.clone())),
+    }
+}
+
+/// The scopes that a random command wants.
+pub(super) fn scopes_of(wanted: &WantedRef) -> Vec<Scope> {
+    match wanted {
+        WantedRef::Given(wanted) => wanted.scopes().to_vec(),
+        WantedRef::StoredSet(id) => {
+            let set = SETS.iter().find(|set| SetId::of(set) == *id);
+            set.map_or_default(|set| set.scopes().to_vec())
+        }
+    }
 }
 
 fn scope(random: &mut Random) -> Scope {

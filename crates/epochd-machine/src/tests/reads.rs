@@ -129,7 +129,7 @@ fn a_queue_is_shown_up_to_a_limit_and_a_sessions_items_are_paged() {
         let page = page.unwrap();
         let items = page.items.iter().map(|item| match item {
             SessionItem::Grant(grant) => grant.scope.to_string(),
-            SessionItem::Wait { scope, ahead, .. } => format!("{scope}, {ahead} ahead"),
+            SessionItem::Wait { wanted, ahead, .. } => format!("{wanted}, {ahead} ahead"),
         });
         (items.collect(), page.next)
     });

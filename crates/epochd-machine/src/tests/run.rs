@@ -53,9 +53,10 @@ impl<'a> RandomRun<'a> {
     pub(super) fn new(seed: u64, workload: Workload, apply: ApplyFn<'a>) -> Self {
         let mut state = empty_state();
         if workload.sweeps {
-            let format = match workload.orders_writes {
-                true => crate::Format::FIFTH,
-                false => crate::Format::FOURTH,
+            let format = match (workload.sets, workload.orders_writes) {
+                (true, _) => crate::Format::SIXTH,
+                (false, true) => crate::Format::FIFTH,
+                (false, false) => crate::Format::FOURTH,
             };
             state.rows.format.put((), crate::FormatRow { format });
         }

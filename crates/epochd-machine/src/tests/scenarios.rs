@@ -37,7 +37,7 @@ fn all_refusals() -> BTreeSet<String> {
         RequestIdTooOld RequestIdsOver RevisionMismatch ScopeHeld SessionExpired SessionLimit
         StatementInvalid StatementOlder Superseded TargetExpired TargetIsSelf TokenLimit
         TokenReused WaitCancelled WaitExpired WaitLimit RuleLimit RuleOverlap WriteOvertaken
-        SessionShared StepLimit StepOver StepRetried
+        SessionShared StepLimit StepOver StepRetried AllHeld SetRoom SetsOfScopeLimit
     }
 }
 

@@ -71,7 +71,7 @@ fn last_epoch(walls: &[u64]) -> u64 {
             offset: 0,
         };
         let acquire = Command::Acquire(Acquire {
-            scope: Scope::parse("a").unwrap(),
+            wanted: Scope::parse("a").unwrap().into(),
             session,
             request_id: RequestId::new(1).unwrap(),
             terms: GrantTerms::default(),

@@ -1,7 +1,7 @@
 //! This file builds events for unit tests, both in this crate and in the crates that depend on it.
 
 use epoch_core::{Cursor, Epoch, Scope};
-use epochd_machine::{GrantEvent, GrantEventKind};
+use epochd_machine::{GrantEvent, GrantEventKind, Metadata};
 
 /// Builds the event of a grant of `scope`. The grant's epoch equals its log index.
 #[allow(clippy::unwrap_used, reason = "only tests call it")]
@@ -17,6 +17,8 @@ pub fn grant_event(scope: &str, index: u64, offset: u32) -> GrantEvent {
         replaced_by: None,
         request_id: None,
         who: None,
+        metadata: Metadata::default(),
+        ended_for: None,
         from: None,
     }
 }

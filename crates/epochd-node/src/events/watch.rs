@@ -8,14 +8,14 @@ use std::time::Duration;
 use epoch_core::{AttemptNumber, Cursor, Epoch, Holder, Scope, SessionId};
 use epochd_consensus::clock;
 use epochd_history::Cause;
-use epochd_machine::{GrantEvent, GrantEventKind};
+use epochd_machine::{GrantEvent, GrantEventKind, Metadata};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::bounds;
 use crate::pacer::{PAUSE_MAX, Pacer};
 
-/// The ring's capacity. It takes 7 to 14 MB, not counting names, and holds a few seconds of events
+/// The ring's capacity. It takes 9 to 16 MB, not counting names and metadata, and holds a few seconds of events
 /// on the busiest cluster.
 fn events_max() -> usize {
     if bounds::are_tiny() { 8 } else { 100_000 }
@@ -26,7 +26,7 @@ fn events_max() -> usize {
 const SEARCHED_MAX: usize = 10_000;
 /// The most events in one batch.
 const BATCH_MAX: usize = 512;
-/// The most bytes of names in one batch. The limit matters because a few batches stay in the node's
+/// The most bytes of names and metadata in one batch. The limit matters because a few batches stay in the node's
 /// memory for each client that has stopped reading.
 const BATCH_BYTES_MAX: usize = 64 << 10;
 /// A reader with more unread events than this must take turns with other such readers.
@@ -56,6 +56,8 @@ pub struct WatchEvent {
     pub replaced_by: Option<AttemptNumber>,
     /// See [`GrantEvent::who`].
     pub who: Option<Arc<(Holder, SessionId)>>,
+    /// The metadata of the grant of `who`.
+    pub metadata: Metadata,
 }
 
 impl WatchEvent {
@@ -72,8 +74,10 @@ impl WatchEvent {
             ended: event.ended,
             cause: event.cause,
             replaced_by: event.replaced_by,
+            metadata: event.metadata,
             who: event.who.map(|who| match previous {
-                Some(same) if same.1 == who.1 => Arc::clone(same),
+                // A resume can give the same session another holder.
+                Some(same) if **same == who => Arc::clone(same),
                 _ => Arc::new(who),
             }),
         }
@@ -330,7 +334,7 @@ fn name_bytes(event: &WatchEvent) -> usize {
         .who
         .as_deref()
         .map(|(holder, _)| holder.as_str().len());
-    event.scope.as_str().len() + holder.unwrap_or_default()
+    event.scope.as_str().len() + holder.unwrap_or_default() + event.metadata.as_str().len()
 }
 
 #[cfg(test)]

@@ -239,7 +239,7 @@ mod tests {
 
     fn begun() -> StateEvent {
         StateEvent::WaitBegun {
-            scope: "a".parse().unwrap(),
+            wanted: epochd_machine::Wanted::One("a".parse().unwrap()),
             session: ID.0,
             request_id: ID.1,
             wait: minute(),
@@ -248,10 +248,12 @@ mod tests {
 
     fn ended(end: WaitEnd) -> StateEvent {
         StateEvent::WaitEnded {
-            scope: "a".parse().unwrap(),
+            wanted: epochd_machine::Wanted::One("a".parse().unwrap()),
             session: ID.0,
             request_id: ID.1,
             end,
+            principal: None,
+            waited_ms: None,
         }
     }
 

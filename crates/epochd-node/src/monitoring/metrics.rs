@@ -16,6 +16,8 @@ use metrics::{
 };
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
 
+use super::principals::{self, PrincipalMetrics};
+
 /// Flush times from 50 µs to 3 s, in seconds.
 const FLUSH_BUCKETS: &[f64] = &[
     0.000_05, 0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.05, 0.2, 0.6, 3.0,
@@ -47,6 +49,7 @@ macro_rules! metrics_table {
             pub peer_connections: ConnectionMetrics,
             /// The connections of the admin listener.
             pub admin_connections: ConnectionMetrics,
+            pub(crate) principals: Arc<PrincipalMetrics>,
             refusals: Arc<[RefusalCounter]>,
             calls: Arc<BTreeMap<&'static str, Histogram>>,
             recorder: Arc<PrometheusRecorder>,
@@ -60,6 +63,7 @@ macro_rules! metrics_table {
                 client_connections: ConnectionMetrics::register("client"),
                 peer_connections: ConnectionMetrics::register("peer"),
                 admin_connections: ConnectionMetrics::register("admin"),
+                principals: Arc::new(PrincipalMetrics::new(Arc::clone(&recorder))),
                 refusals: register_refusals(),
                 calls: register_calls(timed_calls),
                 recorder,
@@ -193,6 +197,8 @@ impl Metrics {
             ("epochd_log_flush_seconds", FLUSH_BUCKETS),
             (CALL_SECONDS, CALL_BUCKETS),
             ("epochd_batch_commands", BATCH_BUCKETS),
+            (principals::QUEUE_SECONDS, principals::BUCKETS),
+            (principals::HELD_SECONDS, principals::BUCKETS),
         ] {
             // This fails only for an empty list of buckets, and the lists are non-empty constants.
             let with_buckets = builder.set_buckets_for_metric(Matcher::Full(name.into()), buckets);
@@ -276,6 +282,7 @@ impl Metrics {
         let (counts, applied) = {
             let state = consensus.state.read();
             self.tasks.set(state.remembered_tasks() as f64);
+            self.principals.set_usage(state.usages());
             (state.counts(), state.index())
         };
         let figures = consensus.figures();

@@ -88,7 +88,7 @@ impl RandomBatches {
                 request_id: None,
             }),
             _ => Command::Acquire(Acquire {
-                scope,
+                wanted: scope.into(),
                 session: sessions[index_below(random, sessions.len())],
                 request_id: RequestId::new(random.below(10_000) + 1).unwrap(),
                 terms: GrantTerms::default(),

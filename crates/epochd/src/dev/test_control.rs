@@ -153,7 +153,7 @@ async fn erase_record(leader: &Node, scope: &Scope) -> Result<()> {
         bail!("no session was opened");
     };
     let acquire = Command::Acquire(Acquire {
-        scope: scope.clone(),
+        wanted: scope.clone().into(),
         session,
         request_id: RequestId::new(1)?,
         terms: GrantTerms::default(),

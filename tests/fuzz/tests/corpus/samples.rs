@@ -19,7 +19,7 @@ use epochd_machine::commands::{
 };
 use epochd_machine::{
     Batch, Command, GrantTerms, IntentDigest, Leadership, LockDelay, Metadata, Permission, Prefix,
-    Scopes, TokenHash, TokenLabel, Ttl, Value, Verbs, Wait,
+    Scopes, TokenHash, TokenLabel, Ttl, Value, Verbs, Wait, Wanted, WantedRef,
 };
 use serde_json::json;
 use uuid::Uuid;
@@ -152,6 +152,8 @@ pub(crate) fn all() -> Vec<Sample> {
     ]);
     all.push(git_fence());
     all.extend(pins());
+    all.push(sample("scope_set", "valid-unsorted", "pool/\né2\nè1\né2"));
+    all.push(sample("scope_set", "refused-empty", "pool/"));
     all.extend(batches());
     all.extend(history::all());
     all.extend(requests::all());
@@ -331,7 +333,17 @@ fn batches() -> Vec<Sample> {
         batch.encoded().encode(epochd_machine::Format::FIRST)
     };
     let calls = encoded(commands_of_sessions());
+    let pool = epoch_core::ScopeSet::parse(["pool/1", "pool/2"]).unwrap();
+    let any_of = Command::Acquire(Acquire {
+        wanted: WantedRef::Given(Wanted::Any(pool)),
+        session: session(),
+        request_id: RequestId::FIRST,
+        terms: GrantTerms::default(),
+        wait: Wait::from_ms(30_000).unwrap(),
+        reissue: false,
+    });
     vec![
+        sample("batch", "valid-set", encoded(vec![any_of])),
         sample("batch", "valid-empty", encoded(Vec::new())),
         sample("batch", "valid-calls", &calls),
         sample("batch", "valid-operators", encoded(commands_of_operators())),
@@ -365,7 +377,7 @@ fn commands_of_sessions() -> Vec<Command> {
             attempt: None,
         }),
         Command::Acquire(Acquire {
-            scope: scope(),
+            wanted: scope().into(),
             session: session(),
             request_id,
             terms: terms(),

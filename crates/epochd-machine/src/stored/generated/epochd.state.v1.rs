@@ -157,6 +157,20 @@ pub struct OpenAndAcquire {
     /// The caller's time at its first try, in milliseconds since 1970.
     #[prost(uint64, tag = "5")]
     pub first_sent_ms: u64,
+    #[prost(message, optional, tag = "6")]
+    pub any_of: ::core::option::Option<AnyOf>,
+}
+/// A set of scopes, in place of a command's `scope`. Needs format 6.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AnyOf {
+    /// The longest common prefix of the scopes, and the rest of each, in byte order.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// In place of both: the id of a SetRow.
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub id: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Close {
@@ -190,6 +204,8 @@ pub struct Acquire {
     /// If true, and the session already holds the scope, the session gets the next epoch.
     #[prost(bool, tag = "6")]
     pub reissue: bool,
+    #[prost(message, optional, tag = "7")]
+    pub any_of: ::core::option::Option<AnyOf>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcquireMany {
@@ -207,8 +223,9 @@ pub struct AcquireMany {
 /// Cancels a wait at the request of the waiting session.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelWait {
-    #[prost(string, tag = "1")]
-    pub scope: ::prost::alloc::string::String,
+    /// From format 6 on, it may be absent.
+    #[prost(string, optional, tag = "1")]
+    pub scope: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "2")]
     pub session: ::core::option::Option<SessionRef>,
     #[prost(uint64, tag = "3")]
@@ -268,6 +285,9 @@ pub struct Resume {
     /// The session's new holder.
     #[prost(string, optional, tag = "9")]
     pub holder: ::core::option::Option<::prost::alloc::string::String>,
+    /// The grant's new metadata.
+    #[prost(string, optional, tag = "10")]
+    pub metadata: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteRecord {
@@ -540,7 +560,7 @@ pub struct SnapshotHead {
 pub struct SnapshotRow {
     #[prost(
         oneof = "snapshot_row::Row",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
     )]
     pub row: ::core::option::Option<snapshot_row::Row>,
 }
@@ -596,11 +616,15 @@ pub mod snapshot_row {
         Task(super::TaskRow),
         #[prost(message, tag = "22")]
         RecentOpen(super::RecentOpenRow),
-        /// This kind and the next need format 6.
+        /// This kind and the next three need format 6.
         #[prost(message, tag = "23")]
         Step(super::StepRow),
         #[prost(message, tag = "24")]
         OlderIntent(super::OlderIntentRow),
+        #[prost(message, tag = "25")]
+        SetMember(super::SetMemberRow),
+        #[prost(message, tag = "26")]
+        Set(super::SetRow),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -717,18 +741,41 @@ pub struct SpentRow {
     pub session: ::core::option::Option<SessionKey>,
     #[prost(uint64, tag = "2")]
     pub request_id: u64,
-    #[prost(string, tag = "3")]
-    pub scope: ::prost::alloc::string::String,
+    /// Absent if the request was for a set, and got no grant. That needs format 6.
+    #[prost(string, optional, tag = "3")]
+    pub scope: ::core::option::Option<::prost::alloc::string::String>,
     /// How the request ended. 1: it was granted, 2: its wait expired, 3: its wait was cancelled.
     #[prost(uint32, tag = "4")]
     pub what: u32,
 }
 /// An acquire that waits. The row's key is the scope and the acquire's log position, so each scope's
 /// queue is sorted by arrival.
+/// One scope of a SetRow. Both fields are the row's key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetMemberRow {
+    #[prost(bytes = "vec", tag = "1")]
+    pub set: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "2")]
+    pub scope: ::prost::alloc::string::String,
+}
+/// A set of scopes that acquires wait for.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetRow {
+    /// The row's key: the first 16 bytes of the SHA-256 of the sorted scopes, joined by line breaks.
+    #[prost(bytes = "vec", tag = "1")]
+    pub id: ::prost::alloc::vec::Vec<u8>,
+    /// The principal against whose room the set counts.
+    #[prost(string, optional, tag = "2")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
+    /// When the set's last wait ended. Absent while it has waits.
+    #[prost(uint64, optional, tag = "3")]
+    pub idle_since_ms: ::core::option::Option<u64>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WaitRow {
-    #[prost(string, tag = "1")]
-    pub scope: ::prost::alloc::string::String,
+    /// Absent if the wait is for `set`.
+    #[prost(string, optional, tag = "1")]
+    pub scope: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, tag = "2")]
     pub index: u64,
     #[prost(uint32, tag = "3")]
@@ -742,6 +789,12 @@ pub struct WaitRow {
     pub wait_ms: u64,
     #[prost(message, optional, tag = "7")]
     pub terms: ::core::option::Option<Terms>,
+    /// The id of a SetRow. This field and the next need format 6.
+    #[prost(bytes = "vec", optional, tag = "8")]
+    pub set: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// When the wait began, or 0 if that was before format 6.
+    #[prost(uint64, tag = "9")]
+    pub since_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecordRow {

@@ -124,6 +124,24 @@ pub(super) fn serves_the_last_waiter_first(step: &mut Mutation<'_>) {
     swap(step);
 }
 
+/// Hides the waits for sets while the entry is applied, as a handover would that looks only at the
+/// scope's own queue.
+pub(super) fn passes_over_the_waits_for_sets(step: &mut Mutation<'_>) {
+    step.state.rows.set_members.index = crate::SetsByScope::default();
+    step.apply();
+    let members = &mut step.state.rows.set_members;
+    for key in members.keys().cloned().collect::<Vec<_>>() {
+        members.put(key, crate::SetMemberRow);
+    }
+}
+
+pub(super) fn removes_a_set_that_has_waits(step: &mut Mutation<'_>) {
+    step.apply();
+    for id in step.state.rows.sets.keys().copied().collect::<Vec<_>>() {
+        step.state.set_idle_since(id, Some(0));
+    }
+}
+
 pub(super) fn reports_a_granted_wait_as_cancelled(step: &mut Mutation<'_>) {
     step.apply();
     for event in &mut step.events {

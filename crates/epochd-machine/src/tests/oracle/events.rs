@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use epoch_core::{Cursor, Epoch, RequestId, Scope};
 
 use super::{CheckResult, Transition, named};
-use crate::{GrantEvent, GrantEventKind, LockDelay, SessionKey, State, StateEvent, WaitEnd};
+use crate::{
+    GrantEvent, GrantEventKind, LockDelay, SessionKey, State, StateEvent, WaitEnd, Wanted,
+};
 
 /// The state as rebuilt from events. If it differs from the real state, an event was missing, wrong
 /// or repeated.
@@ -13,7 +15,8 @@ use crate::{GrantEvent, GrantEventKind, LockDelay, SessionKey, State, StateEvent
 pub(super) struct EventModel {
     sessions: BTreeSet<SessionKey>,
     grants: BTreeMap<Scope, (Epoch, SessionKey, Option<RequestId>)>,
-    queues: BTreeMap<Scope, Vec<(SessionKey, RequestId)>>,
+    /// All waits, in order of arrival.
+    waits: Vec<(SessionKey, RequestId, Wanted)>,
     delays: BTreeMap<Scope, Epoch>,
 }
 
@@ -32,9 +35,11 @@ impl EventModel {
                 model.delays.insert(scope.clone(), row.epoch);
             }
         }
-        for (key, wait) in state.rows.waits.iter() {
-            let queue = model.queues.entry(key.scope.clone()).or_default();
-            queue.push((wait.session, wait.request_id));
+        let mut waits: Vec<_> = state.rows.waits.iter().collect();
+        waits.sort_by_key(|(key, _)| (key.index, key.offset));
+        for (key, wait) in waits {
+            let wanted = state.wanted_by(&key.queue).unwrap();
+            model.waits.push((wait.session, wait.request_id, wanted));
         }
         model
     }
@@ -57,9 +62,14 @@ impl EventModel {
             let checked = self.event(previous, event, next);
             checked.map_err(|why| format!("{why}: {event:?}"))?;
         }
-        self.queues.retain(|_, queue| !queue.is_empty());
+        let is_idle = |scope: &Scope| {
+            let last = step.after.last_epoch(scope);
+            !self.is_taken(scope) && crate::epoch_rule::next(last, step.after.now_ms()).is_some()
+        };
+        let mut wanted = self.waits.iter().flat_map(|wait| wait.2.scopes());
+        ensure!(!wanted.any(is_idle), "a wanted scope is idle");
         let holders = self.grants.values().map(|grant| grant.1);
-        let mut owners = holders.chain(self.queues.values().flatten().map(|id| id.0));
+        let mut owners = holders.chain(self.waits.iter().map(|wait| wait.0));
         let is_left = owners.any(|owner| !self.sessions.contains(&owner));
         ensure!(
             !is_left || step.after.needs_sweep(),
@@ -88,36 +98,49 @@ impl EventModel {
             }
             StateEvent::Grant(grant) => named("grant", self.grant(grant))?,
             StateEvent::WaitBegun {
-                scope,
+                wanted,
                 session,
                 request_id,
                 ..
             } => {
-                let taken = self.grants.contains_key(scope) || self.delays.contains_key(scope);
+                let taken = wanted.scopes().iter().all(|scope| self.is_taken(scope));
                 ensure!(taken, "the scope is free");
-                let queue = self.queues.entry(scope.clone()).or_default();
-                ensure!(queue.iter().all(|id| id.0 != *session), "it waits twice");
-                queue.push((*session, *request_id));
+                let mut same = self.waits.iter().filter(|wait| wait.2 == *wanted);
+                let is_set = matches!(wanted, Wanted::Any(_));
+                ensure!(
+                    is_set || same.all(|wait| wait.0 != *session),
+                    "it waits twice"
+                );
+                self.waits.push((*session, *request_id, wanted.clone()));
             }
             StateEvent::WaitEnded {
-                scope,
+                wanted,
                 session,
                 request_id,
                 end,
+                ..
             } => {
-                let queue = self.queues.entry(scope.clone()).or_default();
-                let ahead = queue.iter().position(|id| *id == (*session, *request_id));
-                let ahead = ahead.ok_or("no such wait")?;
-                queue.remove(ahead);
-                let grant = grant_event(next, scope).filter(|grant| {
+                let ended = (*session, *request_id, wanted.clone());
+                let place = self.waits.iter().position(|wait| *wait == ended);
+                let place = place.ok_or("no such wait")?;
+                self.waits.remove(place);
+                let mut grants = wanted
+                    .scopes()
+                    .iter()
+                    .filter_map(|scope| grant_event(next, scope));
+                let grant = grants.find(|grant| {
                     let id = (holder(grant), grant.request_id);
                     is_new_grant(grant) && id == (Some(*session), Some(*request_id))
                 });
                 let granted = *end == WaitEnd::Granted;
                 ensure!(grant.is_some() == granted, "the next event disagrees");
                 // First come, first served. Only a transfer bypasses the queue.
-                let from_queue = grant.is_some_and(|grant| grant.kind == GrantEventKind::Granted);
-                ensure!(!from_queue || ahead == 0, "granted out of turn");
+                let overtakes = |grant: &GrantEvent| {
+                    let mut ahead = self.waits[..place].iter();
+                    grant.kind == GrantEventKind::Granted
+                        && ahead.any(|wait| wait.2.contains(&grant.scope))
+                };
+                ensure!(!grant.is_some_and(overtakes), "granted out of turn");
             }
             StateEvent::DelayBegun {
                 scope,
@@ -129,7 +152,7 @@ impl EventModel {
                 });
                 let is_first = self.delays.insert(scope.clone(), *epoch).is_none();
                 // While the leader cannot grant, short delays reserve the scope for its queue.
-                let has_queue = self.queues.get(scope).is_some_and(|all| !all.is_empty());
+                let has_queue = self.waits.iter().any(|wait| wait.2.contains(scope));
                 let reserved = *delay == LockDelay::FOR_WAITERS && has_queue;
                 ensure!((expired && is_first) || reserved, "nothing expired");
             }
@@ -138,6 +161,10 @@ impl EventModel {
             }
         }
         Ok(())
+    }
+
+    fn is_taken(&self, scope: &Scope) -> bool {
+        self.grants.contains_key(scope) || self.delays.contains_key(scope)
     }
 
     fn grant(&mut self, grant: &GrantEvent) -> CheckResult {

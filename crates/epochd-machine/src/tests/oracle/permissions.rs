@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use epoch_core::{Holder, Principal, Scope, SessionHash, SessionId, VerifyingKey};
 
+use super::super::random::scopes_of;
 use super::{CheckResult, Transition};
 use crate::commands::{
     Acquire, AcquireMany, AddToken, ChangeNode, Close, Expire, GrantPermission, Open, PutBundle,
@@ -159,8 +160,13 @@ impl PermissionModel {
                 self.may_acquire(&resume.session, &resume.scope)
                     && (may_name || self.permissions.is_empty())
             }
-            Command::Acquire(Acquire { scope, session, .. })
-            | Command::WriteRecord(WriteRecord { scope, session, .. }) => {
+            Command::Acquire(Acquire {
+                wanted, session, ..
+            }) => {
+                let mut scopes = scopes_of(wanted).into_iter();
+                scopes.all(|scope| self.may_acquire(session, &scope))
+            }
+            Command::WriteRecord(WriteRecord { scope, session, .. }) => {
                 self.may_acquire(session, scope)
             }
             Command::AcquireMany(AcquireMany {

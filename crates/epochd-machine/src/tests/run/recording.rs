@@ -47,17 +47,23 @@ impl RunRecording {
         let now = self.now();
         let (scopes, session, first_id) = match command {
             Command::Acquire(Acquire {
-                scope,
+                wanted,
                 session,
                 request_id,
                 ..
-            }) => (vec![scope], session, request_id),
+            }) => {
+                for scope in crate::tests::random::scopes_of(wanted) {
+                    let request = (*session, Some(*request_id), scope);
+                    self.first_sent.entry(request).or_insert(now);
+                }
+                return now;
+            }
             Command::AcquireMany(AcquireMany {
                 scopes,
                 session,
                 request_id,
                 ..
-            }) => (scopes.iter().collect(), session, request_id),
+            }) => (scopes.iter(), session, request_id),
             _ => return now,
         };
         for (id, scope) in (first_id.get()..).zip(scopes) {

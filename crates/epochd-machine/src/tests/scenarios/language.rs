@@ -16,7 +16,8 @@ use crate::tests::CheckResult;
 use crate::tests::golden::attempt;
 use crate::{
     Command, Format, GrantTerms, IntentDigest, Limits, LockDelay, Metadata, Permission, Prefix,
-    RecordTtl, Scopes, SessionKey, State, TokenHash, TokenLabel, Ttl, Value, Verb, Verbs, Wait,
+    RecordTtl, Scopes, SessionKey, SetId, State, TokenHash, TokenLabel, Ttl, Value, Verb, Verbs,
+    Wait, Wanted, WantedRef,
 };
 
 /// A verb, positional words, and `name=value` arguments.
@@ -65,6 +66,16 @@ impl<'a> ScriptLine<'a> {
 
     pub(super) fn scope(&mut self) -> CheckResult<Scope> {
         scope(self.word("a scope")?)
+    }
+
+    /// Parses a scope, `any=A,B`, or `stored=A,B`, which names that set by its id.
+    fn wanted(&mut self) -> CheckResult<WantedRef> {
+        let set = |list: &str| epoch_core::ScopeSet::parse(list.split(',')).map_err(text);
+        Ok(match (self.optional("any"), self.optional("stored")) {
+            (Some(list), _) => WantedRef::Given(Wanted::Any(set(list)?)),
+            (None, Some(list)) => WantedRef::StoredSet(SetId::of(&set(list)?)),
+            (None, None) => self.scope()?.into(),
+        })
     }
 
     pub(super) fn epoch(&mut self) -> CheckResult<Epoch> {
@@ -161,7 +172,7 @@ impl SessionNames {
             }),
             "acquire" => Command::Acquire(Acquire {
                 session: self.of(&mut line)?,
-                scope: line.scope()?,
+                wanted: line.wanted()?,
                 request_id: line.request_id()?,
                 terms: line.terms()?,
                 wait: wait(&mut line)?,
@@ -183,7 +194,7 @@ impl SessionNames {
             }
             "cancel-wait" => Command::CancelWait(CancelWait {
                 session: self.of(&mut line)?,
-                scope: line.scope()?,
+                scope: line.words.pop_front().map(scope).transpose()?,
                 request_id: line.request_id()?,
             }),
             "end-wait" => Command::EndWait(EndWait {
@@ -274,6 +285,11 @@ impl SessionNames {
             beside_from: beside_from.parse().map_err(text)?,
             given_up: GivenUp::new(given_up).map_err(text)?,
             holder: holder.map_err(text)?,
+            metadata: line
+                .optional("metadata")
+                .map(Metadata::new)
+                .transpose()
+                .map_err(text)?,
         })
     }
 

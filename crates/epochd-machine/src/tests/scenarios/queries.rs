@@ -50,25 +50,9 @@ impl Scenario {
                 Ok(grant) => vec![self.names.grant(&grant)],
                 Err(refusal) => vec![super::text::refusal(&refusal)],
             },
+            "sets" => self.sets(),
             "timers" => self.timers(),
-            "record" => state
-                .record(&line.scope()?)
-                .map(|record| {
-                    let value = match record.value.as_ref().map(|value| value.as_bytes()) {
-                        Some(long) if long.len() > 40 => format!("{} bytes", long.len()),
-                        Some(short) => format!("{:?}", String::from_utf8_lossy(short)),
-                        None => "removed".to_owned(),
-                    };
-                    let revision = stamp(record.revision.get());
-                    let epoch = stamp(record.epoch.get());
-                    let intents = record.intents.len();
-                    let until = record
-                        .expires_ms
-                        .map_or(String::new(), |ms| format!(", until {ms}"));
-                    format!("{value} revision {revision} by {epoch}, intents {intents}{until}")
-                })
-                .into_iter()
-                .collect::<Vec<_>>(),
+            "record" => self.record(&line.scope()?),
             "records" => {
                 let page = state.list_records(line.optional("prefix").unwrap_or(""), None, 100);
                 page.items
@@ -139,12 +123,44 @@ impl Scenario {
         lines.extend(page.items.iter().map(|item| match item {
             SessionItem::Grant(grant) => format!("grant {}", self.names.grant(grant)),
             SessionItem::Wait {
-                scope,
+                wanted,
                 request_id,
                 ahead,
-            } => format!("waits for {scope} id={request_id}, {ahead} ahead"),
+            } => format!("waits for {wanted} id={request_id}, {ahead} ahead"),
         }));
         lines
+    }
+
+    fn record(&self, scope: &epoch_core::Scope) -> Vec<String> {
+        self.machine
+            .state
+            .record(scope)
+            .map(|record| {
+                let value = match record.value.as_ref().map(|value| value.as_bytes()) {
+                    Some(long) if long.len() > 40 => format!("{} bytes", long.len()),
+                    Some(short) => format!("{:?}", String::from_utf8_lossy(short)),
+                    None => "removed".to_owned(),
+                };
+                let revision = stamp(record.revision.get());
+                let epoch = stamp(record.epoch.get());
+                let intents = record.intents.len();
+                let until = record
+                    .expires_ms
+                    .map_or(String::new(), |ms| format!(", until {ms}"));
+                format!("{value} revision {revision} by {epoch}, intents {intents}{until}")
+            })
+            .into_iter()
+            .collect()
+    }
+
+    fn sets(&self) -> Vec<String> {
+        let state = &self.machine.state;
+        let sets = state
+            .rows
+            .sets
+            .keys()
+            .filter_map(|id| state.stored_set(*id));
+        itertools::sorted(sets.map(|set| itertools::join(set.scopes(), ","))).collect()
     }
 
     /// Returns the waits and lock delays that a new leader starts timers for.

@@ -72,7 +72,7 @@ impl SessionNames {
                 format!("for {scope}: {}", self::refusal(refusal))
             }
             Outcome::WaitCancelled { cancelled, granted } => match granted {
-                Some(epoch) => format!("not cancelled: granted at {}", shown(*epoch)),
+                Some((_, epoch)) => format!("not cancelled: granted at {}", shown(*epoch)),
                 None => done("cancelled", *cancelled),
             },
             Outcome::WaitEnded { ended } => done("wait ended", *ended),
@@ -143,20 +143,21 @@ impl SessionNames {
                     .join("; ")
             }
             StateEvent::WaitBegun {
-                scope,
+                wanted,
                 session,
                 request_id,
                 wait,
             } => format!(
-                "wait begun: {scope} {} id={request_id} for {}",
+                "wait begun: {wanted} {} id={request_id} for {}",
                 self.name(*session),
                 seconds(wait.ms())
             ),
             StateEvent::WaitEnded {
-                scope,
+                wanted,
                 session,
                 request_id,
                 end,
+                ..
             } => {
                 let end = match end {
                     WaitEnd::Granted => "granted",
@@ -165,7 +166,7 @@ impl SessionNames {
                     WaitEnd::SessionEnded => "session ended",
                 };
                 format!(
-                    "wait {end}: {scope} {} id={request_id}",
+                    "wait {end}: {wanted} {} id={request_id}",
                     self.name(*session)
                 )
             }

@@ -54,7 +54,20 @@ pub(super) fn all() -> Vec<Sample> {
         ),
     ];
     let refused = refused.map(|(target, name, content)| sample(target, name, content));
-    [of_sessions(), of_grants(), of_operators(), refused.to_vec()].concat()
+    let any_of = json!({
+        "any_of": {"prefix": "pool/", "names": ["1", "2"]},
+        "session_id": session().to_string(), "request_id": 9
+    });
+    let any_of = both::<v1::AcquireRequest>("EpochService/Acquire", "POST acquire", any_of);
+    let any_of = any_of.map(|(target, name, bytes)| (target, name + "-any", bytes));
+    [
+        of_sessions(),
+        of_grants(),
+        of_operators(),
+        refused.to_vec(),
+        any_of.to_vec(),
+    ]
+    .concat()
 }
 
 fn of_sessions() -> Vec<Sample> {
