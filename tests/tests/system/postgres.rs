@@ -9,6 +9,7 @@ mod database;
 pub(crate) mod dumps;
 mod durability;
 mod first_use;
+mod inserters;
 mod leaks;
 mod migrations;
 mod overrides;

@@ -85,6 +85,7 @@ BEGIN
 \ir protect.sql
 \ir names.sql
 \ir templates.sql
+\ir inserters.sql
 \ir overrides.sql
 \ir override_batches.sql
 \ir refusals.sql

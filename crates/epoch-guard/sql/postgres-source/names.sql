@@ -139,7 +139,7 @@ BEGIN
 END $$;
 
 -- Adds the triggers that a new or altered table needs:
---   - An heir of a protected table gets that table's template.
+--   - An heir of a protected table gets that table's template and inserters.
 --   - A partition has copies of the row triggers, and gets the statement trigger, which refuses TRUNCATE.
 --   - A table that has taken a protected name gets only the statement trigger, which then refuses every
 --     write. Its columns may differ from those of the former table, so its owner must give the template.
@@ -156,7 +156,8 @@ BEGIN
         inherited := (SELECT min(oid) FROM pg_trigger WHERE tgrelid = ANY (parents) AND tgfoid = refuse_change
             AND tgtype = 5);
         IF inherited IS NOT NULL THEN
-            PERFORM epoch_guard.create_triggers(target, epoch_guard.enforced_template(inherited));
+            PERFORM epoch_guard.set_triggers(
+                target, epoch_guard.enforced_template(inherited), epoch_guard.inserters_of(inherited));
             RETURN;
         ELSIF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = ANY (parents) AND tgfoid = refuse_change)
             AND NOT epoch_guard.has_protected_name(target) THEN

@@ -1,7 +1,7 @@
 -- Writes without a certificate: a maintainer's override, and logical replication.
 --
--- Invariant: is_exempt() is the only exception that the row triggers make. An override counts only
--- through its row in `overridden`, so its changes cannot commit without that record.
+-- Invariant: is_exempt() is the only exception that the row triggers make, besides inserters.sql. An
+-- override counts only through its row in `overridden`, so its changes cannot commit without that record.
 
 -- The roles given to allow_override(). They are stored by name, so that a dump restores on a server
 -- that lacks the role.

@@ -15,9 +15,10 @@ LANGUAGE sql IMMUTABLE AS $$
         WHEN object IN ('refuse', 'shown', 'require_version', 'protect', 'unprotect', 'scope_sql',
             'table_tree', 'require_admission', 'refuse_change', 'check_statement', 'drop_triggers',
             'protect_again', 'scope_column', 'scope_part', 'scope_number', 'is_exempt', 'override',
-            'note_protect', 'note_unprotect', 'note_tables', 'create_triggers', 'is_enforced',
+            'note_protect', 'note_unprotect', 'note_tables', 'set_triggers', 'is_enforced',
             'given_template', 'enforced_template', 'note_first_row', 'record_batch', 'close_table',
-            'has_protected_name', 'note_open_tables') THEN 'everyone'
+            'has_protected_name', 'note_open_tables', 'require_inserter', 'can_admit', 'inserter_problem',
+            'checked_inserters', 'inserters_of') THEN 'everyone'
         WHEN object IN ('admit', 'finish', 'advance', 'record_refusal', 'import_bundles',
             'needs_bundles', 'fences', 'refusals', 'challenge', 'admit_known', 'try_admit',
             'try_advance', 'keep_refusal', 'end_stalled', 'terminate', 'is_verified',

@@ -2,10 +2,11 @@
 --
 -- Invariant: a protected row changes only in a transaction that has admitted the row's scope, or is
 -- exempt (overrides.sql). The scope is computed from the row (templates.sql). If it came from the
--- caller, any valid certificate would allow a change of every row.
+-- caller, any valid certificate would allow a change of every row. Only a table's inserters can add
+-- a row without an admission (inserters.sql).
 --
 -- A protected table has four triggers:
---   epoch_protect_insert, _update, _delete   for each row: require_admission()
+--   epoch_protect_insert, _update, _delete   for each row: require_admission(), or require_inserter()
 --   epoch_protect                            for each statement: refuse_change()
 -- A partitioned table also has epoch_protect_first_row: see note_first_row().
 --
@@ -13,19 +14,34 @@
 -- itself demands that the caller owns the table.
 
 -- Protects a table: from now on, a row changes only in a transaction that has admitted the row's scope.
--- The table's owner calls this, and calls it again to change the template. With the same template, it adds
--- only what is missing, such as a new partition's statement trigger, and locks no other table.
--- arrivals.sql deals with the rows that the table already has.
-CREATE FUNCTION epoch_guard.protect(target regclass, template text) RETURNS void
+-- The table's owner calls this, and calls it again to change the template or the inserters. With the same
+-- arguments, it adds only what is missing, such as a new partition's statement trigger, and locks no other
+-- table. arrivals.sql deals with the rows that the table already has.
+CREATE FUNCTION epoch_guard.protect(target regclass, template text, inserters text[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
+    checked CONSTANT text[] := epoch_guard.checked_inserters(inserters);
     renewed CONSTANT oid[] := ARRAY(
         SELECT member FROM epoch_guard.table_tree(target) member WHERE epoch_guard.is_enforced(member));
 BEGIN
     -- Examine the old triggers before replacing them, because they may have come with a restored dump.
     PERFORM epoch_guard.note_tables();
-    PERFORM epoch_guard.create_triggers(target, template);
+    PERFORM epoch_guard.set_triggers(target, template, checked);
     PERFORM epoch_guard.note_tables(renewed);
+END $$;
+
+-- Protects a table that has no inserters. If it has some, the caller may want to keep them or to remove
+-- them, so this refuses.
+CREATE FUNCTION epoch_guard.protect(target regclass, template text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'inserters',
+        format('the table %s has inserters, and this call does not say whether they stay', tgrelid::regclass),
+        format('add inserters => %L to keep them, or inserters => ''{}'' to remove them', inserters))
+    FROM pg_trigger, epoch_guard.inserters_of(oid) inserters
+    WHERE tgrelid IN (SELECT epoch_guard.table_tree(target)) AND tgname = 'epoch_protect_insert'
+        AND (tgparentid = 0 OR tgrelid = target) AND inserters <> '{}';
+    PERFORM epoch_guard.protect(target, template, '{}');
 END $$;
 
 -- Lets the table accept writes without a certificate again. The fences stay.
@@ -37,7 +53,7 @@ $$;
 
 -- Gives each table of table_tree() the four triggers. DROP TRIGGER waits even for readers, so the
 -- existing triggers are replaced only if one of them differs.
-CREATE FUNCTION epoch_guard.create_triggers(target regclass, template text) RETURNS void
+CREATE FUNCTION epoch_guard.set_triggers(target regclass, template text, inserters text[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     prefix CONSTANT text := coalesce(substring(template FROM '^([^{}]*)[{]'), '');
@@ -55,13 +71,18 @@ BEGIN
         AND tgfoid = 'epoch_guard.refuse_change'::regproc AND epoch_guard.given_template(oid) <> template) THEN
         PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'template',
             format('the partition %s has the template of its parent', target), 'call protect() for the parent');
+    ELSIF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = target AND tgparentid <> 0
+        AND tgname = 'epoch_protect_insert' AND epoch_guard.inserters_of(oid) <> inserters) THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'inserters',
+            format('the partition %s has the inserters of its parent', target), 'call protect() for the parent');
     END IF;
     -- Validate the whole template first, so that an error quotes it as it was given.
     PERFORM epoch_guard.scope_sql(target, template, 'OLD');
     old_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'OLD');
     new_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'NEW');
     -- The triggers differ if they are those of version 6, if a row trigger is missing, if a partition was
-    -- protected by itself, or if the template is another, as given or as enforced after a column's rename.
+    -- protected by itself, if the inserters are others, or if the template is another, as given or as
+    -- enforced after a column's rename.
     IF EXISTS (
         SELECT FROM pg_trigger t JOIN pg_class c ON c.oid = tgrelid
         WHERE tgrelid IN (SELECT epoch_guard.table_tree(target)) AND tgfoid = 'epoch_guard.refuse_change'::regproc
@@ -72,6 +93,7 @@ BEGIN
             -- Only the insert trigger, of tgtype 5, shows the template.
             WHEN tgtype <> 5 THEN false
             WHEN relispartition AND tgrelid <> target THEN tgparentid = 0
+            WHEN epoch_guard.inserters_of(t.oid) <> inserters THEN true
             WHEN epoch_guard.given_template(t.oid) IS DISTINCT FROM template THEN true
             ELSE epoch_guard.scope_sql(target, epoch_guard.enforced_template(t.oid), 'NEW')
                 <> epoch_guard.scope_sql(target, template, 'NEW') END
@@ -95,9 +117,11 @@ BEGIN
             ('insert', new_rest, new_rest), ('update', old_rest, new_rest), ('delete', old_rest, old_rest)
         ) events (name, rest, new_rest) LOOP
             EXECUTE format('CREATE TRIGGER epoch_protect_%1$s AFTER %1$s ON %2$s FOR EACH ROW
-                WHEN (epoch_guard.require_admission(%3$L, %4$s, %5$s, %6$L))
-                EXECUTE FUNCTION epoch_guard.refuse_change()',
-                event.name, member.name, prefix, event.rest, event.new_rest, member.name);
+                WHEN (%3$s) EXECUTE FUNCTION epoch_guard.refuse_change()', event.name, member.name,
+                CASE WHEN event.name = 'insert' AND inserters <> '{}'
+                    THEN format('epoch_guard.require_inserter(%L, %L, %s)', inserters, prefix, event.rest)
+                    ELSE format('epoch_guard.require_admission(%L, %s, %s, %L)',
+                        prefix, event.rest, event.new_rest, member.name) END);
         END LOOP;
     END LOOP;
     IF (SELECT relkind FROM pg_class WHERE oid = target) = 'p'

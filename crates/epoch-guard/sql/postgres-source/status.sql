@@ -20,6 +20,8 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
         'overrides', (SELECT count(*) FROM epoch_guard.overridden),
         'tables', (SELECT coalesce(jsonb_object_agg(name::text, template), '{}')
             FROM epoch_guard.protected_tables),
+        'inserters', (SELECT coalesce(jsonb_object_agg(target::regclass::text, inserters), '{}')
+            FROM epoch_guard.insert_triggers, epoch_guard.inserters_of(trigger) inserters WHERE inserters <> '{}'),
         'forgetting', ARRAY(
             SELECT jsonb_build_object('prefix', prefix, 'after_ms', epoch_guard.duration_ms(r.after),
                 'floor', to_jsonb(f) - 'prefix')
@@ -124,6 +126,12 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     FROM epoch_guard.writers w WHERE EXISTS (
         SELECT FROM epoch_guard.maintainer m JOIN pg_roles ON rolname = m.role
         WHERE pg_has_role(w.role, oid, 'MEMBER'))
+    UNION ALL
+    SELECT DISTINCT false, format('the inserter %s of %s has no effect: it %s', epoch_guard.shown(inserter),
+        coalesce(pg_partition_root(target), target::regclass), p.problem), p.next_step
+    FROM epoch_guard.insert_triggers, unnest(epoch_guard.inserters_of(trigger)) inserter,
+        epoch_guard.inserter_problem(inserter) p
+    WHERE p.problem IS NOT NULL
     UNION ALL
     SELECT false, 'no table is protected, so a writer can skip the guard', 'call epoch_guard.protect'
     -- A ledger needs no protected table.

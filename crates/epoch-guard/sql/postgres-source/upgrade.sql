@@ -73,9 +73,10 @@
                 SELECT oid, 'pg_proc', 'ROUTINE ' || oid::regprocedure FROM pg_proc
                 WHERE pronamespace = to_regnamespace('epoch_guard') AND (
                     proname IN ('allow_added', 'announce_epoch', 'await_older_transactions', 'begin_anew',
-                        'by_headers', 'comb', 'comb_sum', 'database_cutoff', 'decide', 'defer_sweep', 'is_below_floor',
-                        'is_seeded', 'last_writer', 'multiples_of', 'occurrence', 'occurrence_id', 'problems_12',
-                        'problems_13', 'record_headers', 'record_order', 'refill_12', 'refill_13', 'refill_14',
+                        'by_headers', 'comb', 'comb_sum', 'create_triggers', 'database_cutoff', 'decide',
+                        'defer_sweep', 'is_below_floor', 'is_seeded', 'last_writer', 'multiples_of',
+                        'occurrence', 'occurrence_id', 'problems_12', 'problems_13',
+                        'record_headers', 'record_order', 'refill_12', 'refill_13', 'refill_14',
                         'refill_15', 'replace_if_expired', 'request_sweep', 'set_pin', 'standing_at',
                         'sweep_at_commit', 'sweep_calls', 'sweep_failures', 'sweep_guesses', 'sweep_headers',
                         'sweep_intents', 'verified_now')

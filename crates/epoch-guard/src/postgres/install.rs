@@ -25,6 +25,7 @@ const FILES: &[(&str, &str)] = files![
     "failures.sql",
     "fence.sql",
     "forgetting.sql",
+    "inserters.sql",
     "intents.sql",
     "jws.sql",
     "ledger.sql",

@@ -230,6 +230,9 @@ fn status_text(status: &Value) -> String {
     rows.extend(items(&status["maintainers"]).map(|role| ("maintainer", cell(role))));
     let table = |(name, template): (&String, &Value)| format!("{name}: {}", cell(template));
     rows.extend(members("tables").map(|member| ("protects", table(member))));
+    for (table, roles) in members("inserters") {
+        rows.extend(items(roles).map(|role| ("inserter", format!("{table}: {}", cell(role)))));
+    }
     rows.extend(items(&status["forgetting"]).flat_map(forgetting_rows));
     rows.extend(problem_rows(status));
     aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
