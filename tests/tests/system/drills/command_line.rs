@@ -20,15 +20,18 @@ async fn mistakes_are_named_before_anything_starts() -> Result<()> {
         ("run leader-kil".to_owned(), "no drill \"leader-kil\""),
         ("run node-restart".to_owned(), "only with --cluster"),
         ("run all --cluster".to_owned(), "--accept-disruption"),
-        ("run all --cluster --accept-disruption".to_owned(), "--pin"),
+        (
+            "run node-restart --cluster --accept-disruption".to_owned(),
+            "add --restart-command",
+        ),
         ("run all --accept-disruption".to_owned(), "--cluster"),
         ("run all --epochd /nowhere".to_owned(), "no file /nowhere"),
         ("run resource".to_owned(), "needs --write-command and"),
         ("run resource leader-kill".to_owned(), "runs alone"),
         ("run all --read-command true".to_owned(), "runs alone"),
         (
-            "run resource --write-command true --read-command true --cluster".to_owned(),
-            "add --pin",
+            "run resource --write-command true --read-command true --holder h".to_owned(),
+            "add --cluster",
         ),
         (
             format!("run Leader_Kill --epochd /bin/true --out {out}"),

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use epoch_core::SigningKey;
 use epoch_tests::cluster::Cluster;
 use epoch_tests::command_line::{ProcessOutput, Subprocess, captured, run_long};
 use epoch_tests::{eventually, token_hash};
@@ -41,7 +42,7 @@ fn restart(cluster: &Cluster, principal: &str, prefix: &str) -> Result<(Command,
     let ask = format!("echo >> {}", asked(cluster).display());
     let arguments = ["node-restart", "--clients=1", "--restart-command", &ask];
     let (mut command, out) = drill(cluster, &arguments)?;
-    command.args(["--holder", principal, "--prefix", prefix]);
+    command.args(["--prefix", prefix]);
     command.env("EPOCHCTL_TOKEN_FILE", cluster.path().join(principal));
     Ok((command, out))
 }
@@ -71,6 +72,20 @@ async fn refused(cluster: &Cluster, principal: &str, prefix: &str) -> Result<Pro
     Ok(ran)
 }
 
+/// Checks that `--holder` and `--pin` replace what a drill would find by itself.
+async fn wrong_flags_are_refused(cluster: &Cluster) -> Result<()> {
+    let mut pin = cluster.pin()?;
+    pin.root = SigningKey::from_seed(&[1; 32])?.verifying_key().clone();
+    for (flag, why) in [
+        ("--holder=team".to_owned(), "only for holders named ops"),
+        (format!("--pin={pin}"), "the pin is not this cluster's"),
+    ] {
+        let (mut command, _) = restart(cluster, "ops", "drill/")?;
+        run_long(command.arg(flag)).await?.exits(1, &[why])?;
+    }
+    Ok(())
+}
+
 async fn revoke(cluster: &Cluster, scope: &str) -> Result<Value> {
     let client = cluster.leader_client().await?;
     let request = json!({"scope": scope});
@@ -81,6 +96,7 @@ async fn revoke(cluster: &Cluster, scope: &str) -> Result<Value> {
 #[ignore = "too slow for core: run scripts/test all"]
 async fn a_second_drill_names_the_first_and_one_that_loses_its_lock_stops() -> Result<()> {
     let mut cluster = closed_cluster().await?;
+    wrong_flags_are_refused(&cluster).await?;
     let firsts = [
         ("team", "team/", "team/lock"),
         ("ops", "drill/a/", "drill/lock"),
@@ -90,7 +106,7 @@ async fn a_second_drill_names_the_first_and_one_that_loses_its_lock_stops() -> R
         let first = begin(&cluster, principal, prefix).await?;
         let (process, holder) = (
             format!("process {}", first.id()?),
-            format!("as {principal}"),
+            format!("as {principal}/drill"),
         );
         let parts = ["another drill runs: node-restart", &process, &holder];
         for (principal, prefix) in [("ops", "drill/b/"), ("team", "team/")] {

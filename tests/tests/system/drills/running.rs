@@ -16,7 +16,7 @@ use tokio::time::sleep;
 pub(super) fn drill(cluster: &Cluster, arguments: &[&str]) -> Result<(Command, PathBuf)> {
     let out = cluster.path().join(uuid::Uuid::new_v4().to_string());
     let mut command = epochctl(&cluster.endpoints(), ["drill", "run", "--cluster"])?;
-    command.args(["--accept-disruption", "--pin", &cluster.pin()?.to_string()]);
+    command.arg("--accept-disruption");
     command.arg("--out").arg(&out).args(arguments);
     Ok((command, out))
 }

@@ -21,9 +21,10 @@ use super::host::{create_folder, find_epochd, require_linux, unwritable};
 use super::resource::ResourceArgs;
 use super::results::Results;
 use crate::args::Globals;
-use crate::escape;
+use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
 use crate::output::{joined, progress_bar, remark};
+use crate::{escape, holder};
 
 /// The longest `--prefix`. It leaves room, within a scope's 512 bytes, for the names that drills
 /// append.
@@ -61,19 +62,20 @@ pub(crate) struct DrillRunArgs {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "On a running cluster")]
 struct RunningArgs {
-    /// Drill the cluster at --endpoints. Needs --pin and, except for `resource`, --accept-disruption.
+    /// Drill the cluster at --endpoints. Except for `resource`, this needs --accept-disruption.
     #[arg(long)]
     cluster: bool,
     /// Agree that the drills put load on the cluster, change its leader, and briefly pause grants.
     #[arg(long)]
     accept_disruption: bool,
     /// The cluster and its root key, as `key pin` prints them. Certificates must verify under it.
+    /// Default: the pin that the cluster reports.
     #[arg(long)]
     pin: Option<Pins>,
     /// For node-restart: a shell command that restarts node $DRILL_NODE on $DRILL_HOST.
     #[arg(long, value_name = "COMMAND")]
     restart_command: Option<String>,
-    /// The holder of the drills' sessions. With permissions, use your principal. Default: drill.
+    /// The holder of the drills' sessions. Default: drill, or PRINCIPAL/drill with permissions.
     #[arg(long)]
     holder: Option<Holder>,
 }
@@ -94,9 +96,9 @@ impl RunningArgs {
         self.accept_disruption || named.iter().any(|drill| drill.needs_resource())
     }
 
-    /// Returns the error for a command line that lacks required flags. The error names each missing
-    /// flag and its purpose.
-    fn incomplete(&self, named: &[&Drill]) -> CliError {
+    /// Fails if the command line lacks required flags. The error names each missing flag and its
+    /// purpose.
+    fn require_flags(&self, named: &[&Drill]) -> CliResult {
         let needs_restart_command = named.iter().any(|drill| drill.needs_restart_command());
         let required = [
             (
@@ -108,34 +110,38 @@ impl RunningArgs {
                 "--accept-disruption (drills add load, move the leader and may restart nodes)",
             ),
             (
-                self.pin.is_some(),
-                "--pin (drills verify every certificate; `epochctl key pin --root FILE` prints it)",
-            ),
-            (
                 self.restart_command.is_some() || !needs_restart_command,
                 "--restart-command (a shell command that restarts one node)",
             ),
         ];
         let missing = required.iter().filter(|(is_given, _)| !is_given);
         let missing = joined(missing.map(|(_, flag)| flag), " and ");
-        CliError::usage(
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(CliError::usage(
             format!("to drill a running cluster, add {missing}"),
             "to drill a throwaway cluster instead, leave out all flags for a running one",
-        )
+        ))
     }
 
-    fn target(self, cli: &Globals, named: &[&Drill], prefix: String) -> CliResult<Target> {
-        let pin = self
-            .pin
-            .clone()
-            .filter(|_| self.cluster && self.is_accepted(named));
-        let pin = pin.ok_or_else(|| self.incomplete(named))?;
-        let holder = self.holder.map_or_else(|| "drill".parse(), Ok);
+    /// Returns the cluster to drill. Asks it for the pin and the holder, unless flags give them.
+    async fn target(self, cli: &Globals, named: &[&Drill], prefix: String) -> CliResult<Target> {
+        self.require_flags(named)?;
+        let client = cli.client()?;
+        let pin = match self.pin {
+            Some(given) => given,
+            None => SuppliedChain::fetch(&client, 0).await?.own_pin()?.into(),
+        };
+        let holder = match self.holder {
+            Some(given) => given,
+            None => holder::for_caller(&client, "drill").await?,
+        };
         Ok(Target::Running(Box::new(RunningCluster {
             endpoints: cli.endpoints().collect(),
             options: cli.options()?,
             pin,
-            holder: holder.map_err(|error| CliError::usage(error, "give --holder"))?,
+            holder,
             prefix,
             restart_command: self
                 .restart_command
@@ -225,10 +231,10 @@ fn error_of(drill: &Drill, why: NotRun) -> CliError {
             error.message = format!("{prefix}: {}", error.message);
             match error.reason {
                 "PERMISSION_DENIED" if drill.needs_resource() => error.with_next_step(
-                    "give --holder PRINCIPAL, with the permission to acquire under --prefix",
+                    "this drill needs the permission to acquire under --prefix, which is drill/ by default",
                 ),
                 "PERMISSION_DENIED" => error.with_next_step(
-                    "a drill needs operate, --holder PRINCIPAL, and: epochctl permission grant PRINCIPAL --prefix drill/ --verbs acquire,read",
+                    "a drill needs operate, and: epochctl permission grant PRINCIPAL --prefix drill/ --verbs acquire,read",
                 ),
                 _ => error,
             }
@@ -267,9 +273,9 @@ impl DrillRunArgs {
         let resource = is_resource.then(|| self.resource.resource(prefix.clone()));
         let resource = resource.transpose()?;
         let target = if is_running && self.epochd.is_none() {
-            // Refuse first, so that nobody looks up a pin for a drill that cannot run there.
+            // Refuse first, so that nobody adds flags for a drill that cannot run there.
             refuse_unfit(&named, Drill::unfit_for_running)?;
-            self.running.target(cli, &named, prefix)?
+            self.running.target(cli, &named, prefix).await?
         } else {
             Target::Own(find_epochd(self.epochd)?)
         };
@@ -419,7 +425,7 @@ mod tests {
             };
             let error = drill.run(&args.globals).await.unwrap_err();
             assert_eq!(error.code, USAGE);
-            for flag in ["--cluster", "--accept-disruption", "--pin"] {
+            for flag in ["--cluster", "--accept-disruption"] {
                 let is_missing = !given.starts_with(flag);
                 assert_eq!(error.message.contains(flag), is_missing, "{error:?}");
             }
