@@ -49,7 +49,7 @@ export class CertificateWatch {
   readonly #grants = new Map<Certified, Summary | undefined>();
   #isRunning = false;
 
-  constructor(readonly pool: Pool) {}
+  constructor(private readonly pool: Pool) {}
 
   add(grant: Certified): void {
     this.#grants.set(grant, undefined);

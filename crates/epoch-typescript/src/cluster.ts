@@ -3,6 +3,7 @@
 import { randomUUID } from 'node:crypto';
 import { CertificateWatch } from './certificates.js';
 import { nowMs, requireRealTicks } from './clock.js';
+import { UsageError } from './errors.js';
 import { type Caller, HolderName } from './holder-name.js';
 import type { Settings } from './settings.js';
 import type { Answer } from './transport/try.js';
@@ -19,8 +20,13 @@ const LAST_CHANCE_MS = 100;
 export class Cluster {
   readonly id: string = randomUUID();
   readonly pool: Pool;
+  /** The connections that do not keep the process running. */
+  readonly background: Pool;
   readonly certificates: CertificateWatch;
   readonly holder: HolderName;
+  readonly #closing = new AbortController();
+  /** Aborts when the client is closed. */
+  readonly closed: AbortSignal = this.#closing.signal;
   readonly #gate = new Gate(CALLS_IN_FLIGHT_MAX);
   readonly #fetchPage: FetchPage = async (after) =>
     (await this.call<Awaited<ReturnType<FetchPage>>>({ method: 'GET', path: bundlePath(after) })).body;
@@ -34,7 +40,8 @@ export class Cluster {
     this.pool = new Pool(route, settings.fetch);
     const whoAmI = async () => (await this.call<Caller>({ method: 'GET', path: '/v1/whoami' })).body;
     this.holder = new HolderName(settings.holder, Boolean(route.token ?? route.cert), whoAmI);
-    this.certificates = new CertificateWatch(new Pool(route, settings.fetch, true));
+    this.background = new Pool(route, settings.fetch, true);
+    this.certificates = new CertificateWatch(this.background);
   }
 
   call<T>(request: Call, limits: Partial<Limits> = {}): Promise<Answer<T>> {
@@ -58,7 +65,8 @@ export class Cluster {
   }
 
   close(): void {
+    this.#closing.abort(new UsageError('the client is closed; call connect() again'));
     this.pool.close();
-    this.certificates.pool.close();
+    this.background.close();
   }
 }

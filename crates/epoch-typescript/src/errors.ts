@@ -73,6 +73,14 @@ export class ScopeHeld extends EpochError {
   protected static override readonly kinds = ['ScopeHeld', ...EpochError.kinds];
   declare readonly _ScopeHeld: never;
   override readonly retryable = true;
+  /** The scope's holder. It is undefined after a wait, for a set, and if the caller may not read the scope. */
+  readonly holder = this.detail.holder as string | undefined;
+}
+
+/** A watch cannot go on, because the events after its cursor are gone. List, and watch after the list's cursor. */
+export class EventsMissed extends EpochError {
+  protected static override readonly kinds = ['EventsMissed', ...EpochError.kinds];
+  declare readonly _EventsMissed: never;
 }
 
 /** The cluster cannot authenticate this client, or the client has no permission for the scope. */
@@ -276,6 +284,12 @@ const BY_REASON = new Map<unknown, typeof EpochError>([
   ['WAIT_LIMIT', Unavailable],
   ['WRONG_CLUSTER', Unavailable],
 ]);
+
+/** Builds the error for a node that lacks `feature`. */
+export function nodeTooOld(feature: string): EpochError {
+  const message = `a node is too old for ${feature}; upgrade the nodes, and run \`epochctl version raise --to 6\``;
+  return new EpochError(message, { reason: 'UNIMPLEMENTED' });
+}
 
 /** Builds the error for a refusal that has the PostgreSQL guard's fields: `reason`, `message` and `next_step`. */
 export function fromDetail(detail: Detail): EpochError {

@@ -56,16 +56,20 @@ export class Grant {
     grant.#hold.hasUnstableTask = true;
   }
 
-  /** @internal Runs `work` as the hold's block. */
-  static async within<T>(hold: Hold, work: (grant: Grant) => T | PromiseLike<T>): Promise<T> {
-    const grant = new Grant(hold);
-    hold.keepProcessRunning();
+  /** @internal Runs `work` as the block of all the holds. The first one's grant is the innermost. */
+  static async within<T>(holds: Hold[], work: (grants: Grant[]) => T | PromiseLike<T>): Promise<T> {
+    const grants = holds.map((hold) => new Grant(hold));
+    for (const hold of holds) hold.keepProcessRunning();
+    const block = grants.reduce<() => T | PromiseLike<T>>(
+      (inner, grant) => () => grant.run(inner),
+      () => work(grants),
+    );
     try {
-      const result = await grant.run(work);
-      requireAnswers(hold);
+      const result = await block();
+      for (const hold of holds) requireAnswers(hold);
       return result;
     } finally {
-      await grant.#end();
+      await Promise.all(grants.map((grant) => grant.#end()));
     }
   }
 
@@ -232,7 +236,8 @@ export class Grant {
    * `client.release`. Nothing renews the grant until a step resumes it, so the TTL is the longest pause between steps.
    *
    * This object is finished afterwards, and its block ends without an error. Throws `UsageError` if the grant has a
-   * `stallLimit` or a `proof`, or if neither it nor its client gives `barriers`.
+   * `stallLimit` or a `proof`, if it is one of several from `grantAll`, or if neither it nor its client gives
+   * `barriers`.
    *
    * In a cluster without permissions, anyone who reads the handle can use the grant.
    */

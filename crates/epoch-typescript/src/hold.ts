@@ -27,7 +27,6 @@ const DAY_MS = 86_400_000;
 const SETTLED = Promise.resolve();
 
 export class Hold implements Lease {
-  readonly scope: string;
   readonly guardSchema: string;
   readonly needsBarriers: boolean;
   readonly signal: AbortSignal;
@@ -58,7 +57,6 @@ export class Hold implements Lease {
   #cancelTimer: (() => void) | undefined;
 
   constructor(cluster: Cluster, request: GrantRequest, delivery: Delivery | undefined, step?: Step) {
-    this.scope = request.scope;
     this.guardSchema = cluster.settings.guardSchema;
     this.needsBarriers = request.needsBarriers;
     this.#delivery = delivery;
@@ -79,6 +77,10 @@ export class Hold implements Lease {
 
   get session(): Session {
     return this.#session;
+  }
+
+  get scope(): string {
+    return this.#session.scope;
   }
 
   get isStep(): boolean {
@@ -127,6 +129,18 @@ export class Hold implements Lease {
     if (!this.isStep) await this.#delivery?.beforeOpen?.(this.#session.cluster);
     await this.#session.begin();
     this.firstEpoch = this.epoch;
+  }
+
+  /** Returns a hold for each further scope that `begin` has acquired together with this one. */
+  split(): Hold[] {
+    this.signal.throwIfAborted();
+    const { cluster, request } = this.#session;
+    return (request.allOf?.slice(1) ?? []).map(() => {
+      const hold = new Hold(cluster, request, this.#delivery);
+      hold.#session.join(this.#session);
+      hold.firstEpoch = hold.epoch;
+      return hold;
+    });
   }
 
   follow(refusedEpoch: number): Promise<boolean> {
@@ -183,9 +197,8 @@ export class Hold implements Lease {
   }
 
   /** Registers the hold with its attempt, so that the grant is lost when the attempt ends. */
-  handOut(): this {
+  handOut(): void {
     this.#delivery?.holds.add(this);
-    return this;
   }
 
   /**
@@ -228,7 +241,7 @@ export class Hold implements Lease {
   }
 
   progress(): void {
-    this.#session.cell.advance();
+    this.#session.progress();
   }
 
   keepFor(ended: Promise<unknown>): void {
@@ -250,6 +263,12 @@ export class Hold implements Lease {
   /** Ends the block without releasing the scope, and returns the handle with which a later step resumes the grant. */
   async detach(): Promise<string> {
     const { request } = this.#session;
+    if (request.allOf) {
+      throw new UsageError(
+        'a grant that was acquired together with others cannot be detached, because they share a session; ' +
+          'acquire its scope on its own',
+      );
+    }
     if (request.stallLimitMs !== undefined) {
       throw new UsageError(
         'a grant with a stallLimit cannot be detached, because nothing reports progress between its steps; ' +

@@ -7,22 +7,42 @@ import { partAtExit } from './keepalive/index.js';
 import { testHooks } from './test-hooks.js';
 
 const byScope = new Map<string, Set<Hold>>();
+/** Each hold's key in `byScope`. */
+const keys = new Map<Hold, string>();
 
 export const holdsOf = (scope: string): Hold[] => [...(byScope.get(scope) ?? [])];
-export const allHolds = (): Hold[] => [...byScope.keys()].flatMap(holdsOf);
+export const allHolds = (): Hold[] => [...keys.keys()];
 
 /** Tracks a new hold until it is closed. */
 export function addHold(hold: Hold): void {
   if (byScope.size === 0) process.on('beforeExit', releaseForgotten).on('exit', releaseAtExit);
   testHooks.leases.add(hold);
-  byScope.getOrInsertComputed(hold.scope, () => new Set()).add(hold);
+  index(hold);
   void hold.closed.then(() => removeHold(hold));
+}
+
+/** Files a hold under the scope that it was granted from its set. */
+export function moveHold(hold: Hold): void {
+  if (!keys.has(hold)) return;
+  unindex(hold);
+  index(hold);
+}
+
+function index(hold: Hold): void {
+  keys.set(hold, hold.scope);
+  byScope.getOrInsertComputed(hold.scope, () => new Set()).add(hold);
+}
+
+function unindex(hold: Hold): void {
+  const key = keys.get(hold) ?? '';
+  const holds = byScope.get(key);
+  if (holds?.delete(hold) && holds.size === 0) byScope.delete(key);
+  keys.delete(hold);
 }
 
 function removeHold(hold: Hold): void {
   testHooks.leases.delete(hold);
-  const holds = byScope.get(hold.scope);
-  if (holds?.delete(hold) && holds.size === 0) byScope.delete(hold.scope);
+  unindex(hold);
   if (byScope.size === 0) process.off('beforeExit', releaseForgotten).off('exit', releaseAtExit);
 }
 
@@ -31,7 +51,9 @@ function releaseForgotten(): void {
 }
 
 function releaseAtExit(): void {
-  const holds = allHolds().filter((hold) => !hold.needsExpiry);
+  // If one grant must expire, so must the others of its session.
+  const expiring = new Set(allHolds().flatMap(({ needsExpiry, session }) => (needsExpiry ? session.path : [])));
+  const holds = allHolds().filter(({ session }) => !expiring.has(session.path));
   const sessions = holds.map((hold) => hold.session);
   const live = sessions.filter((each) => each.isOpen && each.cluster.settings.wantsThread && !each.wasLost);
   partAtExit(live.map((each) => ({ ...each.address, isKept: each.isKept })));

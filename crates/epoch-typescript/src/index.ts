@@ -14,6 +14,9 @@
 // | A lease's end | `keepalive/cell.ts` keeps the end time in shared memory, so a check needs no event loop. |
 // | Taking a grant | `acquire.ts` opens a session (`session.ts`), and `hold.ts` ties it to the caller's block. |
 // | The open | `opening.ts` opens and acquires in one call, and tracks whether the outcome is unknown. |
+// | Several scopes | The checks of sets and lists (`scope-set.ts`), the grants that share a session (`group.ts`), and their array (`grants.ts`). |
+// | Who holds what | `observe/` has `get` and `list` (`observe/state.ts`), `observe/watch.ts` and `observe/follow.ts`. |
+// | Events | `observe/stream.ts` moves between nodes, reads each connection (`observe/lines.ts`), and decides when events are gone (`observe/compaction.ts`). |
 // | Steps | A detached grant's handle (`handle.ts`), and a step's request to resume it (`step.ts`). |
 // | Using a grant | The interface for users (`grant.ts`), and the interface for drivers (`lease.ts`). |
 // | Records | Reads and writes (`records.ts`), and the order of the writes (`record-order.ts`). |
@@ -48,6 +51,7 @@ export {
   Denied,
   EpochError,
   EpochForked,
+  EventsMissed,
   FenceDamaged,
   GrantLost,
   IncarnationVoid,
@@ -63,7 +67,11 @@ export {
 } from './errors.js';
 export type { HttpAnswer, Problem } from './errors.js';
 export { Grant } from './grant.js';
-export type { ConnectOptions, Fetch, GrantOptions, ResumeOptions } from './options.js';
+export type { Grants } from './grants.js';
+export type { FreeScope, HeldScope, Holding, ScopeList, ScopeState } from './observe/state.js';
+export type { ScopeEvent, Watch } from './observe/watch.js';
+export type { ConnectOptions, Fetch, FollowOptions, GrantAllOptions, GrantOptions } from './options.js';
+export type { ResumeOptions, WatchOptions } from './options.js';
 export { kyselyDialect } from './postgres/index.js';
 export type { Admission, Database, Executed, Transaction, TransactionOptions, WriteOptions } from './postgres/index.js';
 export type { PutRecordOptions, RecordChange, RecordInfo, RecordOptions, ScopeRecord } from './records.js';

@@ -15,6 +15,7 @@ import type { Answer } from './transport/try.js';
 export const FIRST_REQUEST_ID = 1;
 
 export interface Granted {
+  scope: string;
   epoch: number;
   incarnation: string;
   certificate: string;
@@ -26,8 +27,10 @@ export interface Opened {
 }
 
 /** Returns the fields that a separate acquire and an acquire within an open have in common. */
-export function acquireFields({ scope, lockDelayMs, metadata, audience, signatures }: GrantRequest, id: number) {
-  return { scope, request_id: id, lock_delay: `${lockDelayMs}ms`, metadata, audience, signatures };
+export function acquireFields(request: GrantRequest, id: number) {
+  const { scope, anyOf, allOf, lockDelayMs, metadata, audience, signatures } = request;
+  const wanted = allOf ? { scopes: allOf } : anyOf ? { any_of: anyOf.wire } : { scope };
+  return { ...wanted, request_id: id, lock_delay: `${lockDelayMs}ms`, metadata, audience, signatures };
 }
 
 /**
@@ -46,7 +49,9 @@ export class Opening {
     holder: { holder: string; holder_key: string | undefined },
   ) {
     const { ttlMs, stallLimitMs, attempt } = request;
-    const acquire = { ...acquireFields(request, FIRST_REQUEST_ID), first_sent_ms: wallMs() };
+    const first = { ...acquireFields(request, FIRST_REQUEST_ID), first_sent_ms: wallMs() };
+    // An open can acquire only one scope.
+    const acquire = request.allOf ? undefined : first;
     const terms = { ttl: `${ttlMs}ms`, open_id: randomUUID(), stall_limit: stallLimitMs && `${stallLimitMs}ms` };
     this.#body = { ...holder, ...terms, ...attempt, acquire };
   }

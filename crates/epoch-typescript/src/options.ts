@@ -1,4 +1,4 @@
-// The options of `connect`, `grant` and `resume`.
+// The options of `connect`, `grant`, `resume` and `watch`.
 
 import type { Duration } from './values.js';
 
@@ -62,7 +62,10 @@ export interface ConnectOptions {
 }
 
 export interface GrantOptions {
-  /** How long to queue before `ScopeHeld` is thrown. Default: 0. */
+  /**
+   * How long to queue before `ScopeHeld` is thrown. Default: 0. With `'forever'` or `Infinity`, the wait also outlasts
+   * any outage of the cluster. If the process is paused past the TTL while it waits, it joins the queue again.
+   */
   wait?: Duration | undefined;
   /** Aborting this signal cancels the wait, and leaves no grant. It has no effect once the grant is returned. */
   signal?: AbortSignal | undefined;
@@ -79,7 +82,7 @@ export interface GrantOptions {
   stallLimit?: Duration | undefined;
   /** How long the scope stays blocked for everyone after this worker has died. */
   lockDelay?: Duration | undefined;
-  /** Text that `epochctl get` shows. */
+  /** Text that `get`, `list`, `watch` and `follow` show with the holder, such as its address. At most 1 KiB. */
   metadata?: string | undefined;
   /** The certificate's audience, for a guard that requires one. */
   audience?: string | readonly string[] | undefined;
@@ -94,6 +97,9 @@ export interface GrantOptions {
    */
   barriers?: readonly object[] | undefined;
 }
+
+/** The options of `grantAll`, which never waits. */
+export type GrantAllOptions = Omit<GrantOptions, 'wait'>;
 
 /** The options of `resume`. All other terms are those that the grant was acquired with. */
 export interface ResumeOptions extends Pick<GrantOptions, 'signal' | 'barriers'> {
@@ -110,4 +116,19 @@ export interface ResumeOptions extends Pick<GrantOptions, 'signal' | 'barriers'>
   givenUp?: readonly number[] | undefined;
   /** The run's holder from this step on. Default: the present one. */
   holder?: string | undefined;
+  /** The grant's metadata from this step on. Default: the present text. */
+  metadata?: string | undefined;
+}
+
+export interface FollowOptions {
+  /** Aborting this signal closes the connection, and makes the loop throw the signal's reason. */
+  signal?: AbortSignal | undefined;
+}
+
+/** The options of `watch`. With neither `scope` nor `prefix`, it watches every scope. */
+export interface WatchOptions extends FollowOptions {
+  scope?: string | undefined;
+  prefix?: string | undefined;
+  /** The cursor of a list or of an event. The watch starts right after it. Default: now. */
+  after?: string | undefined;
 }

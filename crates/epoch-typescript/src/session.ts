@@ -4,11 +4,13 @@
 // do. Closing the session cancels a wait or releases a grant, at whatever point the caller was interrupted.
 //
 // A resumed grant has the session of the step that acquired it, so several processes may renew one session.
+// Grants that were acquired together share a session too: see `group.ts`.
 
 import { type Certified, jwtPart } from './certificates.js';
 import { nowMs } from './clock.js';
 import type { Cluster } from './cluster.js';
 import { EpochError, type GrantLost } from './errors.js';
+import { GrantGroup } from './group.js';
 import type { Handle } from './handle.js';
 import { HolderKey } from './holder-key.js';
 import { LeaseCell, type Loss, lossFor } from './keepalive/cell.js';
@@ -41,6 +43,8 @@ const LAST_KEEPALIVE_MS = 3000;
 let lastKey = 0;
 
 export class Session implements Certified {
+  /** The granted scope. Until the grant, it is the request's `scope`. */
+  scope: string;
   holder = '';
   epoch = 0;
   incarnation = '';
@@ -49,7 +53,7 @@ export class Session implements Certified {
   ttlMs: number;
   /** Set if a later step needs the session, so that `end` leaves it open. */
   isKept = false;
-  readonly key: HolderKey | undefined;
+  key: HolderKey | undefined;
   readonly cell = new LeaseCell();
   /** Ends the session's calls when it is lost or closed. */
   readonly #over = new AbortController();
@@ -59,6 +63,9 @@ export class Session implements Certified {
   #opened: Promise<string> | undefined;
   /** The grant that came with the last answer to the open. */
   #firstGrant: Answer<Granted> | undefined;
+  /** The further grants of an acquire of several scopes, which other `Session` objects take over. */
+  #otherGrants: Answer<Granted>[] = [];
+  #group: GrantGroup | undefined;
   #keepalives: Keepalives | undefined;
   #loss: GrantLost | undefined;
 
@@ -68,6 +75,7 @@ export class Session implements Certified {
     readonly step: Step | undefined,
     private readonly onLoss: () => void,
   ) {
+    this.scope = request.scope;
     this.ttlMs = request.ttlMs;
     this.key = request.proof ? new HolderKey() : undefined;
   }
@@ -88,6 +96,10 @@ export class Session implements Certified {
     return `/v1/sessions/${this.#id}`;
   }
 
+  get isRenewed(): boolean {
+    return this.#keepalives !== undefined;
+  }
+
   get wasLost(): boolean {
     return this.#loss !== undefined;
   }
@@ -95,8 +107,8 @@ export class Session implements Certified {
   /** The run's handle, which no step changes. */
   get handle(): Handle {
     if (this.step) return this.step.handle;
-    const { scope, audience, signatures } = this.request;
-    return { sessionId: this.#id, scope, epoch: this.epoch, audience, signatures };
+    const { audience, signatures } = this.request;
+    return { sessionId: this.#id, scope: this.scope, epoch: this.epoch, audience, signatures };
   }
 
   get address(): Address & { key: number } {
@@ -115,12 +127,49 @@ export class Session implements Certified {
   async #acquire(): Promise<void> {
     const { signal } = this.#over;
     await this.#start();
-    if (!this.#firstGrant) {
-      const answer = await this.#queue(FIRST_REQUEST_ID, this.request.waitMs);
-      signal.throwIfAborted();
-      const held = this.#accept(answer);
-      this.#keepalives?.order({ kind: 'hold', key: this.#renewalKey, held });
+    // The cluster answers again. A lapsed session of this request must not take the scope, and block it for a TTL.
+    for (const path of this.request.lapsedPaths?.splice(0) ?? []) {
+      this.cluster.call({ method: 'DELETE', path }).catch(() => undefined);
     }
+    if (this.#firstGrant) return;
+    const answer = await (this.request.allOf ? this.#acquireAll() : this.#queue());
+    signal.throwIfAborted();
+    this.#accept(answer);
+    if (!this.request.allOf) this.reportHeld();
+  }
+
+  /** Acquires several scopes, and returns the first one's grant. */
+  async #acquireAll(): Promise<Answer<Granted>> {
+    const body = { session_id: this.#id, ...acquireFields(this.request, FIRST_REQUEST_ID) };
+    const request = { method: 'POST', path: '/v1/acquire-many', body } as const;
+    const answer = await this.cluster.call<{ grants: [Granted, ...Granted[]] }>(request, { signal: this.#over.signal });
+    const [first, ...others] = answer.body.grants;
+    this.#otherGrants = others.map((grant) => ({ ...answer, body: grant }));
+    return { ...answer, body: first };
+  }
+
+  /** Takes over the next of the grants that `first` has acquired together with its own. */
+  join(first: Session): void {
+    if (!first.#group) (first.#group = new GrantGroup()).add(first);
+    this.#group = first.#group;
+    this.#id = first.#id;
+    ({ holder: this.holder, key: this.key } = first);
+    this.cell.share(first.cell);
+    this.#accept(first.#otherGrants.shift() as Answer<Granted>);
+    this.#keepAlive(undefined);
+    this.cluster.certificates.add(this);
+    this.#group.add(this);
+  }
+
+  /** Tells the keepalives which grant to check. `digest` covers all of the session's grants, if it has several. */
+  reportHeld(digest?: string): void {
+    const held = { scope: this.scope, epoch: this.epoch, digest };
+    this.#keepalives?.order({ kind: 'hold', key: this.#renewalKey, held });
+  }
+
+  progress(): void {
+    if (this.#group) this.#group.progress();
+    else this.cell.advance();
   }
 
   /** Begins to renew a detached grant. It never opens a session or acquires. */
@@ -197,8 +246,8 @@ export class Session implements Certified {
   }
 
   async certifyFor(moreAudience: string[]): Promise<string> {
-    const { scope, audience, signatures } = this.request;
-    const body = { scope, audience: [...audience, ...moreAudience], signatures };
+    const { audience, signatures } = this.request;
+    const body = { scope: this.scope, audience: [...audience, ...moreAudience], signatures };
     return (await this.callAsHolder<Certified>({ method: 'POST', path: '/v1/certify', body })).certificate;
   }
 
@@ -208,11 +257,16 @@ export class Session implements Certified {
     this.#keepalives = undefined;
     this.cluster.certificates.delete(this);
     this.#over.abort(cause);
+    this.#group?.updateDigest();
   }
 
   /** Stops the session, and closes it unless it is kept. It never rejects. */
   end(cause: GrantLost): Promise<void> {
-    return this.isKept ? this.#leave(cause) : this.#close(cause);
+    if (this.isKept) return this.#leave(cause);
+    // Read the clock once more, because a stopped session no longer notices a lapse.
+    this.loss();
+    this.stop(cause);
+    return this.#group?.leave(this) ?? this.close();
   }
 
   /** Sends a last keepalive, so that the whole TTL is left for the pause until the next step. */
@@ -226,10 +280,8 @@ export class Session implements Certified {
     return this.cluster.call({ method: 'POST', path: `${this.path}/keepalive` }, limits);
   }
 
-  /** Closes the session. Retries stop when the session would expire. */
-  async #close(cause: GrantLost): Promise<void> {
-    const wasHeld = !this.loss() && this.epoch > 0;
-    this.stop(cause);
+  /** Closes a stopped session. It never rejects. */
+  async close(): Promise<void> {
     this.#opening?.giveUp();
     try {
       // Wait for the open, because only its answer has the session's id.
@@ -240,16 +292,34 @@ export class Session implements Certified {
           if (!this.#id) throw error;
         });
       }
-      // Unless the grant is lost, retry for a whole TTL: an unanswered call may just have renewed the session.
-      const deadlineMs = this.wasLost ? this.cell.endMs - nowMs() : this.ttlMs;
       if (this.step && !(await releaseAsStep(this.cluster, this.step))) return;
-      if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, { deadlineMs });
+      if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, this.#releaseLimits());
     } catch (error) {
-      const scope = JSON.stringify(this.request.scope);
-      if (wasHeld) warn(`${scope} may stay held until its TTL ends: ${String(error)}`);
+      this.#warnOfRelease(error);
     }
     // Drop the promise, because it retains the caller's async context.
     this.#opened = undefined;
+  }
+
+  /** Releases a stopped grant, and leaves the session open for its other grants. It never rejects. */
+  async releaseScope(): Promise<void> {
+    const body = { scope: this.scope, epoch: this.epoch, session_id: this.#id };
+    try {
+      await this.cluster.call({ method: 'POST', path: '/v1/release', body }, this.#releaseLimits());
+    } catch (error) {
+      if (!lossFor(error)) this.#warnOfRelease(error);
+    }
+  }
+
+  /** Unless the grant is lost, a release retries for a whole TTL: an unanswered call may just have renewed it. */
+  #releaseLimits(): Partial<Limits> {
+    return { deadlineMs: this.wasLost ? this.cell.endMs - nowMs() : this.ttlMs };
+  }
+
+  #warnOfRelease(error: unknown): void {
+    if (this.wasLost || this.epoch === 0) return;
+    const end = this.#group ? 'the grants that were acquired with it have ended' : 'its TTL ends';
+    warn(`${JSON.stringify(this.scope)} may stay held until ${end}: ${String(error)}`);
   }
 
   async #start(): Promise<void> {
@@ -284,25 +354,27 @@ export class Session implements Certified {
    * Waits for the scope. If the cluster ends the wait early, this method queues again. The cluster does that when
    * the request has not been repeated for 10 s.
    */
-  async #queue(requestId: number, waitMs: number): Promise<Answer<Granted>> {
+  async #queue(): Promise<Answer<Granted>> {
     const { signal } = this.#over;
-    const body = { session_id: this.#id, ...acquireFields(this.request, requestId) };
+    let waitMs = this.request.waitMs - (this.request.waitedMs ?? 0);
     const endMs = nowMs() + waitMs;
-    try {
-      return await this.cluster.call<Granted>({ method: 'POST', path: '/v1/acquire', body }, { waitMs, signal });
-    } catch (error) {
-      const leftMs = endMs - nowMs();
-      if (!(error instanceof EpochError) || error.reason !== 'WAIT_EXPIRED' || leftMs < REQUEUE_MS_MIN) throw error;
-      return this.#queue(requestId + 1, leftMs);
+    for (let requestId = FIRST_REQUEST_ID; ; requestId++) {
+      const body = { session_id: this.#id, ...acquireFields(this.request, requestId) };
+      try {
+        return await this.cluster.call<Granted>({ method: 'POST', path: '/v1/acquire', body }, { waitMs, signal });
+      } catch (error) {
+        waitMs = endMs - nowMs();
+        if (!(error instanceof EpochError) || error.reason !== 'WAIT_EXPIRED' || waitMs < REQUEUE_MS_MIN) throw error;
+      }
     }
   }
 
   #accept({ body, sentMs }: Answer<Granted>): Held {
-    ({ epoch: this.epoch, incarnation: this.incarnation, certificate: this.certificate } = body);
+    ({ scope: this.scope, epoch: this.epoch, incarnation: this.incarnation, certificate: this.certificate } = body);
     this.certifiedMs = sentMs;
     // Report progress, so that the stall limit counts from the moment of the grant.
     this.cell.advance();
-    return { scope: this.request.scope, epoch: this.epoch };
+    return { scope: this.scope, epoch: this.epoch };
   }
 
   #keepAlive(held: Held | undefined): void {
@@ -310,7 +382,8 @@ export class Session implements Certified {
     const { request, step } = this;
     const follow = step && resumeCall(step, { follow: true });
     const terms = { ttlMs: this.ttlMs, cell: this.cell.buffer, held, follow };
-    const waitEndMs = nowMs() + request.waitMs + settings.deadlineMs;
+    // Grants that share a session never wait, and their counters of progress must stay equal.
+    const waitEndMs = request.allOf ? 0 : nowMs() + request.waitMs + settings.deadlineMs;
     this.#keepalives = new Keepalives(this.#renewalKey, settings.wantsThread, settings.fetch, () => this.#heed());
     this.#keepalives.order({ kind: 'track', ...this.address, waitEndMs, ...terms });
   }
@@ -322,7 +395,7 @@ export class Session implements Certified {
 
   #lose(loss: Loss): void {
     if (!this.#keepalives) return;
-    const held = { scope: this.request.scope, epoch: this.epoch };
+    const held = { scope: this.scope, epoch: this.epoch };
     const error =
       loss === 'replaced'
         ? stepReplaced(this.step as Step, this.cell.replacedBy)

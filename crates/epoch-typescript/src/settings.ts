@@ -8,10 +8,11 @@ import { optionalAttempt } from './attempts/task.js';
 import { UsageError } from './errors.js';
 import type { Handle } from './handle.js';
 import type { ConnectOptions, GrantOptions, ResumeOptions } from './options.js';
+import { scopeListOf, type ScopeSet, scopeSetOf } from './scope-set.js';
 import { type Credential, isPem, isToken, readCredential } from './transport/files.js';
 import { mayCarryToken, parseOrigin, type Route } from './transport/route.js';
-import { checkHolder, checkOptions, checkScope, durationMs, lockDelayMs } from './values.js';
-import { SIGNATURES_MAX, text, texts, whole } from './values.js';
+import { checkHolder, checkOptions, checkScope, checkSignal, durationMs, lockDelayMs } from './values.js';
+import { SIGNATURES_MAX, text, texts, waitMs, whole } from './values.js';
 
 const ENDPOINTS_DEFAULT = '127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602';
 const CONNECT_OPTIONS =
@@ -22,7 +23,16 @@ const FILE_VARIABLES = { tokenFile: 'TOKEN_FILE', ca: 'CA', cert: 'CERT', key: '
 const DEADLINE_MS_MIN = 100;
 
 export type Settings = ReturnType<typeof settingsOf>;
-export type GrantRequest = ReturnType<typeof requestOf>;
+export interface GrantRequest extends ReturnType<typeof requestOf> {
+  /** The set of which any one scope is wanted. `scope` is then the set's first scope. */
+  anyOf?: ScopeSet;
+  /** The scopes that are all wanted. `scope` is then the first of them. */
+  allOf?: readonly string[];
+  /** The part of `waitMs` that earlier sessions of this request have used. */
+  waitedMs?: number;
+  /** The paths of those sessions, until a new session has closed them. An outage may have kept them in the queue. */
+  lapsedPaths?: string[];
+}
 
 export function settingsOf(options: ConnectOptions) {
   checkOptions('connect()', options, CONNECT_OPTIONS.split(' '));
@@ -57,12 +67,10 @@ export function requestOf(scope: string, options: GrantOptions, settings: Settin
   checkOptions('grant()', options, GRANT_OPTIONS.split(' '));
   const { stallLimit, lockDelay = 0, signal } = options;
   const barriers = barriersOf(options);
-  if (signal && typeof signal.throwIfAborted !== 'function') {
-    throw new UsageError("signal must be an AbortSignal, such as a controller's `signal`");
-  }
+  checkSignal(signal);
   return {
     scope: checkScope(scope),
-    waitMs: durationMs('wait', options.wait ?? 0),
+    waitMs: waitMs(options.wait ?? 0),
     ttlMs: durationMs('ttl', options.ttl ?? settings.ttlMs, 1000),
     attempt: optionalAttempt(options),
     stallLimitMs: stallLimit === undefined ? undefined : durationMs('stallLimit', stallLimit, 1000),
@@ -75,6 +83,20 @@ export function requestOf(scope: string, options: GrantOptions, settings: Settin
     namesBarriers: (barriers ?? settings.barriers) !== undefined,
     needsBarriers: (barriers ?? settings.barriers)?.length !== 0,
   };
+}
+
+export function anyRequestOf(scopes: Iterable<string>, options: GrantOptions, settings: Settings): GrantRequest {
+  const anyOf = scopeSetOf(scopes);
+  return { ...requestOf(anyOf.first, options, settings), anyOf };
+}
+
+export function allRequestOf(scopes: Iterable<string>, options: GrantOptions, settings: Settings): GrantRequest {
+  const allOf = scopeListOf(scopes);
+  const request = requestOf(allOf[0], options, settings);
+  if (options.wait !== undefined) {
+    throw new UsageError('an acquire of several scopes cannot wait; omit wait, and try again after ScopeHeld');
+  }
+  return allOf.length > 1 ? { ...request, allOf } : request;
 }
 
 /** Returns the request of a resumed grant. Its TTL is a placeholder until the cluster has reported the real one. */

@@ -6,16 +6,16 @@
 
 import { hash, randomInt } from 'node:crypto';
 import type { Cluster } from './cluster.js';
-import { AttemptReplaced, EpochError, GrantLost, upgradeStep, UsageError } from './errors.js';
+import { AttemptReplaced, EpochError, GrantLost, nodeTooOld, upgradeStep, UsageError } from './errors.js';
 import type { Handle } from './handle.js';
 import { lossFor } from './keepalive/cell.js';
 import type { Lease } from './lease.js';
 import type { Granted } from './opening.js';
 import type { ResumeOptions } from './options.js';
 import type { Call } from './transport/pool.js';
-import { checkHolder, checkOptions, hasProperty, kindOf, whole } from './values.js';
+import { checkHolder, checkOptions, hasProperty, kindOf, text, whole } from './values.js';
 
-const OPTIONS = ['step', 'attempt', 'besideFrom', 'givenUp', 'holder', 'barriers', 'signal'];
+const OPTIONS = ['step', 'attempt', 'besideFrom', 'givenUp', 'holder', 'metadata', 'barriers', 'signal'];
 /** The widest range that `randomInt` takes. */
 const REQUEST_IDS = 2 ** 48;
 
@@ -26,6 +26,7 @@ export interface Step {
   besideFrom: number | undefined;
   givenUp: number[];
   holder: string | undefined;
+  metadata: string | undefined;
   /** Tells the copies of this resume from another attempt's resume. */
   requestId: number;
 }
@@ -35,7 +36,7 @@ export interface Resumed {
 }
 
 export function stepOf(handle: Handle, options: ResumeOptions): Step {
-  const { step, attempt, besideFrom, givenUp = [], holder } = Object(options) as Partial<ResumeOptions>;
+  const { step, attempt, besideFrom, givenUp = [], holder, metadata } = Object(options) as Partial<ResumeOptions>;
   if (step === undefined || hasProperty(options, 'task')) {
     throw new UsageError(
       "a resume needs its step's position in the run, and takes no task; write { step: 1 }, and a higher number in " +
@@ -52,6 +53,7 @@ export function stepOf(handle: Handle, options: ResumeOptions): Step {
     besideFrom: besideFrom === undefined ? undefined : whole('besideFrom', besideFrom, 1, step),
     givenUp: givenUp.map((position) => whole('givenUp', position, 1)),
     holder: holder === undefined ? undefined : checkHolder(holder),
+    metadata: metadata === undefined ? undefined : text('metadata', metadata),
     requestId: randomInt(1, REQUEST_IDS),
   };
 }
@@ -81,7 +83,7 @@ export function requireStable({ isStep, firstEpoch, epoch }: Lease, intent: unkn
 export function resumeCall(step: Step, { follow }: { follow: boolean }): Call {
   const { scope, sessionId, epoch, audience, signatures } = step.handle;
   const order = { step: step.position, attempt: step.attempt, beside_from: step.besideFrom, given_up: step.givenUp };
-  const terms = { holder: step.holder, audience, signatures, follow };
+  const terms = { holder: step.holder, metadata: step.metadata, audience, signatures, follow };
   const body = { scope, session_id: sessionId, epoch, request_id: step.requestId, ...order, ...terms };
   return { method: 'POST', path: '/v1/resume', body };
 }
@@ -132,11 +134,8 @@ export function refusalOf(step: Step, error: unknown): unknown {
   if (!(error instanceof EpochError)) return error;
   const { reason, detail } = error;
   if (reason === 'ATTEMPT_REPLACED') return stepReplaced(step, detail.attempt);
-  if (reason === 'NOT_FOUND') {
-    // A node of version 0.2.0 lacks the route.
-    const message = 'a node is too old for steps; upgrade the nodes, and run `epochctl version raise --to 6`';
-    return new EpochError(message, { reason: 'UNIMPLEMENTED' });
-  }
+  // A node of version 0.2.0 lacks the route.
+  if (reason === 'NOT_FOUND') return nodeTooOld('steps');
   if (!isGone(error)) return error;
   const { scope, epoch } = step.handle;
   const message =

@@ -35,6 +35,16 @@ export function durationMs(name: string, value: unknown, leastMs = 0, daysMax = 
   return Math.ceil(ms);
 }
 
+/** Parses a wait, which is a duration or has no limit. */
+export function waitMs(value: unknown): number {
+  if (value === Infinity || (typeof value === 'string' && value.trim() === 'forever')) return Infinity;
+  try {
+    return durationMs('wait', value);
+  } catch (error) {
+    throw new UsageError(`${(error as Error).message}, or "forever" for no limit`);
+  }
+}
+
 export function lockDelayMs(value: unknown): number {
   return durationMs('lockDelay', value) && durationMs('lockDelay', value, LOCK_DELAY_MS_MIN);
 }
@@ -98,6 +108,12 @@ export function checkOptions(call: string, options: unknown, known: readonly str
   const unknown = Object.keys(options).find((name) => !known.includes(name));
   if (unknown !== undefined) {
     throw new UsageError(`${call} has no option ${JSON.stringify(unknown)}; it takes ${known.join(', ')}`);
+  }
+}
+
+export function checkSignal(signal: AbortSignal | undefined): void {
+  if (signal && typeof signal.throwIfAborted !== 'function') {
+    throw new UsageError("signal must be an AbortSignal, such as a controller's `signal`");
   }
 }
 

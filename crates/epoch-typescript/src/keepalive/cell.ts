@@ -70,6 +70,11 @@ export class LeaseCell {
     this.blame('lapsed');
   }
 
+  /** Starts with the lease of another grant in the same session. */
+  share(other: LeaseCell): void {
+    this.#store(END_MS, other.endMs);
+  }
+
   /** Sets the cause that `loss` reports if the lease runs out. */
   blame(cause: Loss): void {
     this.#store(CAUSE, LOSSES.indexOf(cause));

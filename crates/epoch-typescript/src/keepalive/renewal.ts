@@ -15,7 +15,7 @@ const SLOT_MS = 100;
 export interface Terms {
   /** The session's secret id. */
   id: string;
-  /** Names this renewal. A session has several if steps in one process have resumed its grant. */
+  /** Names this renewal. A session has several if it has several grants, or steps that run side by side. */
   key: number;
   ttlMs: number;
   cell: SharedArrayBuffer;
@@ -32,6 +32,8 @@ export interface Terms {
 export interface Held {
   scope: string;
   epoch: number;
+  /** The digest of all the session's grants, if it has several. */
+  digest?: string | undefined;
 }
 
 /** The answer to one session's keepalive. The session was renewed only if the answer has a `ttl`. */
@@ -95,6 +97,7 @@ export class Renewal implements Listener {
 
   hold(held: Held): void {
     this.#held = held;
+    this.#digest = held.digest;
     this.link.losses.add(this);
   }
 
@@ -119,7 +122,7 @@ export class Renewal implements Listener {
   }
 
   keepalive(): { grants: string | undefined; progress: number } {
-    if (this.#held) this.#digest ??= digest(this.#held);
+    if (this.#held) this.#digest ??= digestOf([this.#held]);
     else if (this.schedule.nowMs() < this.terms.waitEndMs) this.#cell.advance();
     return { grants: this.#digest, progress: this.#cell.progress };
   }
@@ -226,6 +229,9 @@ export class Renewal implements Listener {
   }
 }
 
-function digest({ scope, epoch }: Held): string {
-  return hash('sha256', `${scope}\0${epoch}`).slice(0, 16);
+/** Returns the digest that a keepalive carries: the sum of the grants' hashes. */
+export function digestOf(grants: readonly Held[]): string {
+  const hashes = grants.map(({ scope, epoch }) => hash('sha256', `${scope}\0${epoch}`, 'buffer').readBigUInt64BE());
+  const sum = hashes.reduce((one, other) => one + other, BigInt(0));
+  return BigInt.asUintN(64, sum).toString(16).padStart(16, '0');
 }

@@ -179,7 +179,8 @@ export class TestCluster {
   async #epochOf(scope: string): Promise<number> {
     let state: { held?: boolean; epoch?: number; waiting?: number } = {};
     await until(async () => {
-      const pending = () => this.#holds().filter((it) => it.scope === scope && it.epoch === 0).length;
+      const wants = ({ session: { request } }: Hold) => request.anyOf?.scopes ?? request.allOf ?? [request.scope];
+      const pending = () => this.#holds().filter((it) => it.epoch === 0 && wants(it).includes(scope)).length;
       const before = pending();
       state = (await this.epochctl('get', '--', checkScope(scope))) as typeof state;
       return Math.max(before, pending()) <= (state.waiting ?? 0);

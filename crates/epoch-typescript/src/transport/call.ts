@@ -15,6 +15,8 @@ export const TRY_MS = 2000;
  * request reaches another node within the 10 s for which the cluster keeps its position in the queue.
  */
 const WAIT_REPEAT_MS = 4000;
+/** The longest wait that a node accepts. Each repeat restarts the wait's timer, so a call can wait longer. */
+const WAIT_MS_MAX = 86_400_000;
 const OPEN_TRIES_MAX = 4;
 const OPEN_WAITS_MAX = 2;
 /** The pause between tries grows slowly, because an election takes under a second. Jitter at most doubles it. */
@@ -115,7 +117,7 @@ class RunningCall<T> {
     if (this.#open.size >= (waitMs > 0 ? OPEN_WAITS_MAX : OPEN_TRIES_MAX)) oldest?.abort();
     const open = new AbortController();
     this.#open.add(open);
-    const body = waitMs > 0 ? { ...request.body, wait: `${waitMs}ms` } : request.body;
+    const body = waitMs > 0 ? { ...request.body, wait: `${Math.min(waitMs, WAIT_MS_MAX)}ms` } : request.body;
     void tryOnce<T>(pool, origin, { ...request, body }, open.signal).then((outcome) => {
       const isLatest = [...this.#open].pop() === open;
       this.#open.delete(open);

@@ -7,7 +7,7 @@ import { isToken, reread } from './files.js';
 import { type Http, type HttpResponse, IDLE_MS, overFetch, readJson, Sockets } from './http.js';
 import { mayCarryToken, parseOrigin, type Route } from './route.js';
 
-const CLUSTER_HEADER = 'epochd-cluster';
+export const CLUSTER_HEADER = 'epochd-cluster';
 /** The time-out for probing the leader's advertised address, and the pause before that address is probed again. */
 const HINT_TIMEOUT_MS = 1000;
 const HINT_RETRY_MS = 5000;

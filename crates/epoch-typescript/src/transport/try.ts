@@ -1,7 +1,7 @@
 // Sends one try of a call, and classifies the failure if the try fails.
 
 import { nowMs } from '../clock.js';
-import { EpochError, fromDetail, Unavailable } from '../errors.js';
+import { type Detail, EpochError, fromDetail, Unavailable } from '../errors.js';
 import { readJson } from './http.js';
 import type { Call, Pool } from './pool.js';
 
@@ -22,7 +22,15 @@ export interface Failure {
   reason?: string;
 }
 
-export type Outcome<T> = Answer<T> | { refusal: EpochError } | Failure;
+/** A failure that ends the call. */
+export interface Refusal {
+  refusal: EpochError;
+}
+
+export type Outcome<T> = Answer<T> | Refusal | Failure;
+
+/** No node served a call within its deadline. Any other `Unavailable` is the cluster's answer, or a wrong address. */
+export class Outage extends Unavailable {}
 
 export async function tryOnce<T>(pool: Pool, origin: string, call: Call, signal: AbortSignal): Promise<Outcome<T>> {
   const sentMs = nowMs();
@@ -31,26 +39,34 @@ export async function tryOnce<T>(pool: Pool, origin: string, call: Call, signal:
     const { status } = response;
     const body = await readJson(response);
     if (status === 200 && body) return { body: body as T, sentMs };
-    if (typeof body?.reason !== 'string') {
-      call.onProxyAnswer?.(status);
-      return withoutReason(origin, status);
-    }
-    const { reason, detail, field, scope, epoch, highest, forgotten } = body;
-    const message = pool.withoutSecrets(String(detail));
-    if (TRANSIENT.includes(reason) || (status === 503 && reason !== 'CLOCK_POISONED')) {
-      // Cut off the message's last clause, which only advises a retry.
-      return { cause: message.replace(/; [^;]*$/, ''), reason };
-    }
-    const members = { reason, message, field, scope, epoch, attempt: body.attempt, highest, forgotten };
-    const given = Object.entries(members).filter(([, value]) => value !== undefined);
-    return { refusal: fromDetail(Object.fromEntries(given)) };
+    if (typeof body?.reason !== 'string') call.onProxyAnswer?.(status);
+    return refusalOf(pool, origin, status, body);
   } catch (error) {
-    const reason = error instanceof EpochError ? error.reason : undefined;
-    return { cause: pool.withoutSecrets(rootCause(error)), reason };
+    return failureOf(pool, error);
   }
 }
 
-function withoutReason(origin: string, status: number): Outcome<never> {
+/** Classifies an answer that is not a success. */
+export function refusalOf(pool: Pool, origin: string, status: number, body: Detail | undefined): Refusal | Failure {
+  if (typeof body?.reason !== 'string') return withoutReason(origin, status);
+  const { reason, detail, field, scope, epoch, holder, attempt, highest, forgotten } = body;
+  const message = pool.withoutSecrets(String(detail));
+  if (TRANSIENT.includes(reason) || (status === 503 && reason !== 'CLOCK_POISONED')) {
+    // Cut off the message's last clause, which only advises a retry.
+    return { cause: message.replace(/; [^;]*$/, ''), reason };
+  }
+  const members = { reason, message, field, scope, epoch, holder, attempt, highest, forgotten };
+  const given = Object.entries(members).filter(([, value]) => value !== undefined);
+  return { refusal: fromDetail(Object.fromEntries(given)) };
+}
+
+/** Describes a try that ended without an answer. */
+export function failureOf(pool: Pool, error: unknown): Failure {
+  const reason = error instanceof EpochError ? error.reason : undefined;
+  return { cause: pool.withoutSecrets(rootCause(error)), reason };
+}
+
+function withoutReason(origin: string, status: number): Refusal | Failure {
   const cause = `a proxy or web server answered ${status}`;
   if (status !== 401 && status !== 403) return { cause };
   const reason = status === 401 ? 'UNAUTHENTICATED' : 'PERMISSION_DENIED';
@@ -78,7 +94,7 @@ export function unavailable(failures: Map<string, Failure>): Unavailable {
   let step = 'check the endpoints and that a majority of the nodes runs, then try again';
   if (reason === 'WRONG_CLUSTER') {
     step = 'check the endpoints; if you have replaced the cluster on purpose, restart this program';
-  } else if (reason === 'RATE_LIMITED' || reason === 'OVERLOADED') {
+  } else if (reason === 'RATE_LIMITED' || reason === 'OVERLOADED' || reason === 'WATCH_LIMIT') {
     step = 'try again later';
   } else if (!reason && causes.includes(NO_NAME_SERVER)) {
     step = "check this host's name servers, or raise the deadline";
@@ -94,5 +110,7 @@ export function unavailable(failures: Map<string, Failure>): Unavailable {
       step += '; an empty node waits for `epochctl cluster form`';
     }
   }
-  return new Unavailable(`no epochd node served the call: ${causes}; ${step}`, reason ? { reason } : {});
+  const isAstray = [...failures.values()].every((failure) => failure.reason === 'WRONG_CLUSTER');
+  const Kind = reason && isAstray ? Unavailable : Outage;
+  return new Kind(`no epochd node served the call: ${causes}; ${step}`, reason ? { reason } : {});
 }

@@ -20,9 +20,17 @@ function refusing(call: string): () => never {
 export class Client {
   readonly grant = refusing('client.grant()');
   readonly withGrant = refusing('client.withGrant()');
+  readonly grantAny = refusing('client.grantAny()');
+  readonly withAnyGrant = refusing('client.withAnyGrant()');
+  readonly grantAll = refusing('client.grantAll()');
+  readonly withAllGrants = refusing('client.withAllGrants()');
   readonly resume = refusing('client.resume()');
   readonly withResumed = refusing('client.withResumed()');
   readonly release = refusing('client.release()');
+  readonly get = refusing('client.get()');
+  readonly list = refusing('client.list()');
+  readonly watch = refusing('client.watch()');
+  readonly follow = refusing('client.follow()');
   readonly getRecord = refusing('client.getRecord()');
   readonly listRecords = refusing('client.listRecords()');
   readonly close = refusing('client.close()');

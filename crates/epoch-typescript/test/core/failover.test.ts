@@ -1,7 +1,8 @@
 import assert from 'node:assert/strict';
+import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { connect } from 'epochd';
+import { connect, EventsMissed } from 'epochd';
 import { IS_LONG, Nodes, until } from '../support/cluster.js';
 
 const [KILLS, GRANTS] = IS_LONG ? [10, 1000] : [2, 50];
@@ -35,6 +36,41 @@ test(`${KILLS} leader kills under ${GRANTS} grants lose none`, async (t) => {
   }
   await Promise.all(grants.map((g) => g.release()));
   assert.deepEqual((await nodes.get('/v1/sessions')).sessions, []);
+});
+
+test('a watch sees each change once across a killed leader, and says that it missed a restore', async () => {
+  const take = (scope: string) => client.withGrant(scope, { ttl: '10m' }, ({ epoch }) => epoch);
+  const old = await client.grant('leader', { ttl: '10m' });
+  const backup = join(nodes.folder, 'backup');
+  await nodes.epochctl('backup', 'save', backup);
+  const node = await leader();
+  // The first endpoint serves the watches, so they lose their node too.
+  const endpoints = [...nodes.endpoints.slice(node - 1), ...nodes.endpoints.slice(0, node - 1)];
+  await using observer = connect({ endpoints, deadline: '1m' });
+  const watch = await observer.watch({ prefix: 'watched/' });
+  const leaders = observer.follow('leader');
+  assert.equal((await leaders.next()).value?.epoch, old.epoch);
+
+  const epochs = [];
+  for (let turn = 0; turn < 6; turn++) {
+    const killed = turn === 3 ? nodes.kill(node) : undefined;
+    epochs.push(await take('watched/a'));
+    await killed;
+  }
+  let cursor: string | undefined;
+  for (const expected of epochs.flatMap((epoch) => [`granted ${epoch}`, `released ${epoch}`])) {
+    const event = (await watch.next()).value;
+    assert.equal(`${String(event?.kind)} ${String(event?.epoch)}`, expected);
+    cursor = event?.cursor;
+  }
+
+  await nodes.restore(backup);
+  await take('watched/b');
+  await assert.rejects(watch.next(), EventsMissed);
+  await assert.rejects(async () => (await observer.watch({ prefix: 'watched/', after: cursor })).next(), EventsMissed);
+  assert.deepEqual(await leaders.next(), { done: false, value: undefined });
+  await using g = await client.grant('leader');
+  assert.equal((await leaders.next()).value?.epoch, g.epoch);
 });
 
 test('a frozen leader costs neither a grant nor a place in the queue', { skip: !IS_LONG }, async () => {

@@ -146,6 +146,12 @@ describe('grants', { concurrency: true }, () => {
     await waiting;
   });
 
+  test('grants that were acquired together stall together', async () => {
+    const [one, other] = await client.grantAll(['stall/0', 'stall/1'], { ttl: '5s', stallLimit: '1s' });
+    other.progress();
+    await Promise.all([lossOf(one), lossOf(other)]);
+  });
+
   test('a record outlives its writer, with its revision and its intent', async () => {
     const scope = 'a b+c&d=%2F#/é 😀';
     const first = await client.withGrant(scope, (g) => g.putRecord('\ufeffé', { intent: 'i', expectedRevision: 0 }));

@@ -7,7 +7,8 @@ import tls from 'node:tls';
 import { connect, type Fetch } from 'epochd';
 import { IS_LONG, Nodes, run, until } from '../support/cluster.js';
 import { Proxy } from '../support/proxy.js';
-import { client, endpoints, lossOf, nodes, proxied, queued, sessionsOf, stateOf } from './stage.js';
+import { client, endpoints, launch, lossOf, nodes, program, proxied, queued, sessionsOf, stateOf } from './stage.js';
+import { epochsOf, event, line, standIns } from './stand-ins.js';
 
 describe('a client', { concurrency: true }, () => {
   test('repeats a call whose answer is lost, with one effect', async (t) => {
@@ -47,6 +48,20 @@ describe('a client', { concurrency: true }, () => {
     await held.release();
     assert.ok((await waiting) > held.epoch);
   });
+
+  for (const wait of ['forever', '1h']) {
+    test(`queues again after a pause past its TTL, with wait: '${wait}'`, async (t) => {
+      const leader = await client.grant(wait);
+      const { child, ended } = launch(t, [program('standby'), wait, wait]);
+      await queued(wait, 1);
+      child.kill('SIGSTOP');
+      await queued(wait, 0);
+      child.kill('SIGCONT');
+      await queued(wait, 1);
+      await leader.release();
+      assert.deepEqual((await ended).lines, [`leads ${wait}`]);
+    });
+  }
 
   test('passes a frozen node and a web server, and names each when nothing else is left', async (t) => {
     const [frozen, web] = await Promise.all([Proxy.start(t), Proxy.start(t)]);
@@ -147,13 +162,29 @@ describe('a client', { concurrency: true }, () => {
   test('that is cut off knows of its loss before a successor has the scope', async (t) => {
     const { proxy, behind } = await proxied(t, { ttl: '6s' });
     const g = await behind.grant('cut off');
-    const waiting = assert.rejects(behind.grant('cut off', { wait: '1h' }), { name: 'Unavailable' });
-    await queued('cut off', 1);
     proxy.rule = () => 'hang';
     proxy.cut();
     await client.grant('cut off', { wait: '1m' });
     assert.throws(() => g.check(), { name: 'GrantLost', reason: 'SESSION_EXPIRED', message: /no keepalive/ });
-    await waiting;
+  });
+
+  test('that watches leaves a silent node, and takes no event twice from a lagging one', async () => {
+    const watch = await standIns(
+      () => [line(8), line(10, event(9), event(10)), 'silence'],
+      () => [line(9, event(9)), line(11, event(10), event(11))],
+    ).watch();
+    assert.deepEqual(await epochsOf(watch, 3), [9, 10, 11]);
+  });
+
+  test('that watches throws in an outage, and goes on without a gap in the next loop', async () => {
+    let isBack = false;
+    const watch = await standIns((after) => {
+      if (after === null) return [line(1)];
+      return isBack && after === '1.0' ? [line(2, event(2))] : undefined;
+    }).watch();
+    await assert.rejects(epochsOf(watch, 1), { name: 'Unavailable' });
+    isBack = true;
+    assert.deepEqual(await epochsOf(watch, 1), [2]);
   });
 
   test('learns of a revoke between two streams', async (t) => {

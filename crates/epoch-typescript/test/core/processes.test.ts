@@ -149,7 +149,7 @@ describe(`an event loop that is blocked for ${BLOCK_MS} ms at a TTL of ${TTL_MS}
 
 describe('a process', { concurrency: true }, () => {
   const codes = { forgets: 0, 'forgets, on timers': 0, exits: 3, 'exits while closing': 3, throws: 1 };
-  for (const [way, code] of Object.entries(codes)) {
+  for (const [way, code] of Object.entries({ ...codes, 'forgets a watch': 0 })) {
     // Deno emits no `exit` event after an uncaught error.
     const skip = way === 'throws' && RUNTIME[0]?.endsWith('deno');
     test(`that ${way} ends, and gives its scope back`, { skip }, async (t) => {

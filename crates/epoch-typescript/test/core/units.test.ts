@@ -5,6 +5,7 @@ import { type ConnectOptions, GrantLost, Refused, scope, ScopeHeld, type ScopeVa
 import { needsRenewal, summaryOf } from '../../src/certificates.js';
 import { leaseClock } from '../../src/clock.js';
 import { LeaseCell } from '../../src/keepalive/cell.js';
+import { scopeListOf, scopeSetOf } from '../../src/scope-set.js';
 import { requestOf, routeOf, settingsOf } from '../../src/settings.js';
 import { Pool } from '../../src/transport/pool.js';
 import { durationMs } from '../../src/values.js';
@@ -90,13 +91,41 @@ test('a wrong option is refused with its cause', () => {
   for (const [options, message] of ofConnect as [ConnectOptions, RegExp][]) {
     assert.throws(() => [settingsOf(options), routeOf(options)], { name: 'UsageError', message });
   }
-  const waits = ['30', '', '1M', '-1s', '25h', NaN, Infinity].map((wait) => ({ wait }));
+  const waits = ['30', '', '1M', '-1s', '25h', 'never', NaN, -Infinity].map((wait) => ({ wait }));
   for (const options of [...waits, { lockDelay: 30 }, { signatures: 0 }, { barrier: [] }, { barriers: {} }]) {
     assert.throws(() => requestOf('a', options as object, settingsOf({})), { name: 'UsageError' });
   }
   for (const name of ['', 'é'.repeat(257), 'a\n', '\ud800']) {
     assert.throws(() => requestOf(name, {}, settingsOf({})), { name: 'UsageError' });
   }
+});
+
+test('a wait can be without a limit', () => {
+  const waits = [' forever\n', Infinity].map((wait) => requestOf('a', { wait }, settingsOf({})).waitMs);
+  assert.deepEqual(waits, [Infinity, Infinity]);
+});
+
+test("a set's prefix never splits a surrogate pair, and equal sets share one copy", () => {
+  assert.deepEqual(scopeSetOf(['a😁', 'a😀', 'a😁']).wire, { prefix: 'a', names: ['😀', '😁'] });
+  assert.deepEqual(scopeSetOf(new Set(['ab', 'a'])).wire, { prefix: 'a', names: ['', 'b'] });
+  const scopes = ['p/1', 'p/2'];
+  assert.equal(scopeSetOf(scopes), scopeSetOf(scopes.values()));
+  scopes[1] = 'p/3';
+  assert.deepEqual(scopeSetOf(scopes).scopes, ['p/1', 'p/3']);
+});
+
+test('scopes that are no set or no list are refused with the cause', () => {
+  function* endless(width = 1) {
+    for (let number = 0; ; number++) yield String(number).padEnd(width);
+  }
+  for (const parse of [scopeSetOf, scopeListOf]) {
+    const cases = [['ab', /not one string/], [undefined, /not undefined/], [[], /empty/], [['a', 1], /not number/]];
+    for (const [scopes, message] of cases) assert.throws(() => parse(scopes), { name: 'UsageError', message });
+  }
+  assert.throws(() => scopeSetOf(endless()), /more than 1024/);
+  assert.throws(() => scopeSetOf(endless(49).take(1024)), /50176 bytes/);
+  assert.throws(() => scopeListOf(endless()), /at most 64/);
+  assert.throws(() => scopeListOf(['a', 'a']), /"a" twice/);
 });
 
 test('a template gives each set of values a scope of its own', () => {

@@ -134,3 +134,18 @@ test('a barrier counts through a pooler and after a failover, but not in another
   t.after(() => promoted.stop());
   await writeTo(promoted.url());
 });
+
+test('grants that were acquired together each raise a barrier, and write in one transaction', async (t) => {
+  const [one, other] = [subject(), subject()];
+  const pool = new pg.Pool({ connectionString: server.url(), max: 1 });
+  t.after(() => pool.end());
+  await clientWith(t, { barriers: [pool] }).withAllGrants([one.scope, other.scope], async ([a, b]) => {
+    assert.deepEqual([await one.fence(), await other.fence()], [[a.epoch], [b.epoch]]);
+    await a.transaction(pool, async (tx) => {
+      await b.admit(tx);
+      await tx.query(one.insert('a'));
+      await tx.query(other.insert('b'));
+    });
+  });
+  assert.deepEqual([await one.stored(), await other.stored()], [['a'], ['b']]);
+});

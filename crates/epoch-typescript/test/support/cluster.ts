@@ -82,6 +82,7 @@ export class Nodes {
   readonly env: Record<string, string> = {};
   readonly #processes = new Map<number, ChildProcess>();
   #firstAdminAddress = '';
+  #dataFolder = this.folder;
   #variables: Record<string, string> = {};
 
   /**
@@ -104,7 +105,7 @@ export class Nodes {
   }
 
   serve(node: number): void {
-    const args = ['serve', `--data-dir=${this.folder}/node${node}`];
+    const args = ['serve', `--data-dir=${this.#dataFolder}/node${node}`];
     const env = { ...process.env, ...this.#variables };
     this.#processes.set(node, spawn(setting('EPOCHD_BIN'), args, { env, stdio: 'ignore' }));
   }
@@ -116,6 +117,16 @@ export class Nodes {
   async kill(node: number): Promise<void> {
     const child = this.#processes.get(node);
     if (child?.kill('SIGKILL')) await once(child, 'exit');
+  }
+
+  /** Replaces the cluster with a restore of `backup`, on the same addresses. */
+  async restore(backup: string): Promise<void> {
+    const numbers = [...this.#processes.keys()];
+    await Promise.all(numbers.map((node) => this.kill(node)));
+    this.#dataFolder = `${backup}.restored`;
+    const options = [`--root-key=${this.folder}/root-key.json`, '--drop-tokens=none', `--out=${this.#dataFolder}`];
+    await run(setting('EPOCHD_BIN'), ['restore', backup, ...options]);
+    for (const node of numbers) this.serve(node);
   }
 
   /** Runs `epochctl` against the cluster, and returns its standard output. */

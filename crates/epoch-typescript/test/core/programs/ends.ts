@@ -11,7 +11,11 @@ if (way === 'has no threads') Object.assign(threads, { Worker: undefined });
 if (way === 'loses its thread')
   process.on('worker', (worker) => process.once('SIGUSR2', () => void worker.terminate()));
 
-if (/awaits|thread/.test(way)) {
+if (way.includes('watch')) {
+  await client.watch({ scope: way });
+  await client.follow(way).next();
+  await client.grant(way);
+} else if (/awaits|thread/.test(way)) {
   try {
     await using g = await client.grant(way);
     console.log('holds');
