@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use epoch_core::{AttemptNumber, Reason, Scope, TaskAttempt};
+use epoch_core::{AttemptNumber, Holder, Reason, Scope, TaskAttempt};
 use tonic::Code;
 
 use crate::loss::{GrantLoss, Loss};
@@ -21,10 +21,18 @@ pub struct Error {
     /// Replaces the kind's default advice.
     next_step: Option<&'static str>,
     replaced_by: Option<AttemptNumber>,
-    /// The details of a record write that was refused because another write had a higher request
-    /// id. They are boxed because they are rare, and a larger `Error` would enlarge the future of
-    /// every call.
-    overtaken: Option<Box<Overtaken>>,
+    /// Boxed, because a larger `Error` would enlarge the future of every call.
+    detail: Option<Box<RefusalDetail>>,
+}
+
+/// What a refusal says beside its reason.
+#[derive(Debug, Clone)]
+pub(crate) enum RefusalDetail {
+    Overtaken(Overtaken),
+    /// Who holds the scope.
+    Holder(Holder),
+    /// The request's field that is invalid.
+    Field(String),
 }
 
 /// What the cluster reports about a record write whose request id is too low.
@@ -60,7 +68,7 @@ impl Error {
             outcome_unknown: false,
             next_step: None,
             replaced_by: None,
-            overtaken: None,
+            detail: None,
         }
     }
 
@@ -110,6 +118,13 @@ impl Error {
             .with_next_step("upgrade the cluster, and repeat the call")
     }
 
+    /// The error for a feature that nodes before version 0.3.0 lack.
+    pub(crate) fn node_too_old(consequence: impl Display) -> Self {
+        let message = format!("{consequence}: a node is older than version 0.3.0");
+        Self::refused(Reason::Unimplemented, message)
+            .with_next_step("upgrade every node, and run `epochctl version raise --to 6`")
+    }
+
     pub(crate) fn malformed(rpc: &str, fault: impl Display) -> Self {
         let message = format!("the node's answer to {rpc} is malformed: {fault}");
         Self::protocol(Code::Internal, message)
@@ -130,13 +145,30 @@ impl Error {
         self
     }
 
-    pub(crate) fn with_overtaken(mut self, overtaken: Option<Overtaken>) -> Self {
-        self.overtaken = overtaken.map(Box::new);
+    pub(crate) fn with_detail(mut self, detail: Option<RefusalDetail>) -> Self {
+        self.detail = detail.map(Box::new);
         self
     }
 
     pub(crate) fn overtaken(&self) -> Option<Overtaken> {
-        self.overtaken.as_deref().copied()
+        match self.detail.as_deref()? {
+            RefusalDetail::Overtaken(overtaken) => Some(*overtaken),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_about_field(&self, name: &str) -> bool {
+        matches!(self.detail.as_deref(), Some(RefusalDetail::Field(field)) if field == name)
+    }
+
+    /// For `SCOPE_HELD`, the scope's holder. `None` if the caller may not read the scope, or has
+    /// asked for any one of a set.
+    #[must_use]
+    pub fn holder(&self) -> Option<&Holder> {
+        match self.detail.as_deref()? {
+            RefusalDetail::Holder(holder) => Some(holder),
+            _ => None,
+        }
     }
 
     /// For `ATTEMPT_REPLACED`, the task's highest attempt.

@@ -9,6 +9,7 @@ use crate::wire::{WireError, epoch, parse};
 
 /// What happened to a scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Event {
     /// What happened.
     pub kind: EventKind,
@@ -28,25 +29,14 @@ pub struct Event {
     pub cursor: Cursor,
     /// The cluster's time, in milliseconds since 1970.
     pub time_ms: u64,
-}
-
-/// Why the epoch [`Event::ended`] has ended.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Ending {
-    /// The cause, such as `ttl`, `stall_limit` or `replaced`.
+    /// The metadata of the grant of `holder`.
+    pub metadata: Option<String>,
+    /// When that grant was made, by the cluster's clock, in milliseconds since 1970.
+    pub granted_ms: Option<u64>,
+    /// Why the epoch `ended` has ended, such as `ttl`, `stall_limit` or `replaced`.
     pub cause: Option<String>,
     /// For the cause `replaced`, the attempt that replaced the holder.
     pub replaced_by: Option<AttemptNumber>,
-}
-
-impl Ending {
-    pub(crate) fn from_wire(event: &v1::Event) -> Result<Self, WireError> {
-        Ok(Self {
-            cause: event.cause.clone(),
-            replaced_by: event.replaced_by.map(AttemptNumber::new).transpose()?,
-        })
-    }
 }
 
 /// The kinds of events.
@@ -105,6 +95,10 @@ impl Event {
             session: event.session.as_deref().map(parse).transpose()?,
             cursor: parse(&event.cursor)?,
             time_ms: event.time_ms,
+            metadata: event.metadata,
+            granted_ms: event.granted_ms,
+            cause: event.cause,
+            replaced_by: event.replaced_by.map(AttemptNumber::new).transpose()?,
         })
     }
 }
@@ -120,10 +114,10 @@ impl From<Event> for v1::Event {
             session: event.session.map(|session| session.to_string()),
             cursor: event.cursor.to_string(),
             time_ms: event.time_ms,
-            // `Event` lacks these fields, because adding one would break programs that build or
-            // destructure an `Event`.
-            cause: None,
-            replaced_by: None,
+            cause: event.cause,
+            replaced_by: event.replaced_by.map(u64::from),
+            metadata: event.metadata,
+            granted_ms: event.granted_ms,
         }
     }
 }
@@ -139,6 +133,10 @@ mod tests {
             epoch: 42,
             cursor: "7.1".to_owned(),
             time_ms: 9,
+            metadata: Some("10.0.0.7:80".to_owned()),
+            granted_ms: Some(8),
+            cause: Some("replaced".to_owned()),
+            replaced_by: Some(2),
             ..v1::Event::default()
         }
     }

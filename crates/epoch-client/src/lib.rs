@@ -69,6 +69,54 @@
 //! - [`reissue`](Acquire::reissue) takes the next epoch of a scope that the session already holds,
 //!   to fence its own stale threads. The previous grant is lost.
 //!
+//! # Hold any one of a set
+//!
+//! [`Client::hold_any`] and [`Session::request_any`] take a free scope of a [`ScopeSet`], or queue
+//! for the next one. This is a semaphore whose permits are fenced: each has its own epoch.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use epoch_client::{Client, Holder, OpenOptions, ScopeSet};
+//!
+//! # async fn example(client: Client, holder: Holder) -> Result<(), Box<dyn std::error::Error>> {
+//! let sandboxes = ScopeSet::parse((1..=50).map(|number| format!("sandboxes/{number}")))?;
+//! let lease = OpenOptions::new(Duration::from_secs(10));
+//! let request = client.hold_any(&sandboxes, &holder, lease);
+//! let grant = request.wait(Duration::MAX).send().await?;
+//! println!("working in {}", grant.scope());
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Lead, and follow the leader
+//!
+//! Each candidate waits for one scope without a limit, with its address as the grant's metadata.
+//! Others learn that address from [`Client::follow`].
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use epoch_client::{Client, Error, Holder, OpenOptions, Scope};
+//!
+//! async fn lead(client: &Client, scope: &Scope, holder: &Holder) -> Result<(), Error> {
+//!     let request = client.hold(scope, holder, OpenOptions::new(Duration::from_secs(10)));
+//!     let grant = request.metadata("10.0.0.7:8080").wait(Duration::MAX).send().await?;
+//!     grant.lost().await; // lead until then
+//!     Ok(())
+//! }
+//!
+//! async fn follow(client: &Client, scope: &Scope) -> Result<(), Error> {
+//!     let mut leaders = client.follow(scope);
+//!     loop {
+//!         match leaders.next().await? {
+//!             Some(leader) => println!("{} leads, at {}", leader.holder, leader.metadata),
+//!             None => println!("nobody leads"),
+//!         }
+//!     }
+//! }
+//! ```
+//!
 //! # Hold many scopes
 //!
 //! One session, and so one lease, can cover many scopes. [`Session::acquire_many`] takes up to 64
@@ -230,6 +278,9 @@
 //! ```
 //!
 //! # Hand a grant over
+//!
+//! To pass a running task to another host, ahead of the scope's queue, detach its grant. That host
+//! resumes the handle with [`Step::holder`] and [`Step::metadata`], and gets the next epoch.
 //!
 //! [`Grant::transfer`] gives a grant to the session with a given [`Session::hash`]. That session
 //! finds it with its next keepalive, and lists it in [`Session::unclaimed`];
@@ -396,8 +447,8 @@
 //! | Leases and the loss signal | `session_state/` calls no node. `session_state/lease.rs` computes when a lease ends and a keepalive is due, and `session_state/session.rs` signals the loss. `session_state/registry.rs` has a session's grants (`session_state/grant.rs`, `session_state/holding.rs`). `session_state/listing.rs` decides when to list them, and `session_state/certificate.rs` when to refresh a certificate. `session_state/open_sessions.rs` has a client's sessions, and `session_state/keepalive_handle.rs` the commands to their task. `session_state/background_closes.rs` tracks the closes that a shutdown waits for. |
 //! | RPCs | `client.rs` is the client, and `client/rpc.rs` has a method for each RPC. `client/pages.rs` has those of the paged lists, and follows their pages. `client/record_order.rs` numbers record writes. `client/trust_chain.rs` caches the trust bundles for writers. `client/replacement.rs` asks whether an attempt of a task was replaced. |
 //! | Background work | `session/keepalive.rs` renews all leases, on its own thread (`session/keepalive_thread.rs`). It lists grants (`session/holdings.rs`), and replaces certificates that are old (`session/refresh.rs`) or whose key was retired (`session/signers.rs`). |
-//! | Sessions and grants | `session/` has the handles (`session/handle.rs`, `session/grant.rs`) and what users do with them: `session/open.rs`, `session/acquire.rs`, both in one call (`session/hold.rs`), `session/transfer.rs`, a grant that spans steps (`session/steps.rs`), `session/record.rs`, `session/shutdown.rs`, and close and release (`session/give_back.rs`). `session/request_id.rs` and `session/request_guard.rs` make an acquire safe to retry. |
-//! | Watches | `watch.rs`, with `watch/compaction.rs`. |
+//! | Sessions and grants | `session/` has the handles (`session/handle.rs`, `session/grant.rs`) and what users do with them: `session/open.rs`, `session/acquire.rs` (of a scope or a set: `session/wanted.rs`), both in one call (`session/hold.rs`), `session/transfer.rs`, a grant that spans steps (`session/steps.rs`), `session/record.rs`, `session/shutdown.rs`, and close and release (`session/give_back.rs`). `session/request_id.rs` and `session/request_guard.rs` make an acquire safe to retry. |
+//! | Watches | `watch.rs`, with `watch/compaction.rs`. `watch/follow.rs` follows the holder of one scope. |
 //! | Trust | `trust.rs` follows bundles for a resource. `trust/fetcher.rs`, on its own thread, fetches (`trust/chain.rs`) and stores them (`trust/store.rs`). `trust/schedule.rs` decides when, and notices freezes. `trust/cut_off.rs` judges chains under another root key. |
 //! | Gateways | `gateway.rs`, with the `tower` layer (`gateway/layer.rs`), barriers (`gateway/barrier.rs`) and MCP tool calls (`gateway/tool.rs`). |
 //! | Tests | `tests/` runs the client against scripted nodes (`tests/fake_node.rs`). |
@@ -431,12 +482,12 @@ mod wire;
 
 pub use client::{Backup, Client, Paged, Pages, TrustChain};
 pub use error::{Error, ErrorKind};
-pub use event::{Ending, Event, EventKind};
+pub use event::{Event, EventKind};
 pub use gateway::{GatewayLayer, GatewayService};
 pub use loss::{GrantLoss, Loss};
 pub use session::{
-    Acquire, Grant, NewSession, OpenOptions, PendingGrant, Record, RecordDeleted, RecordOptions,
-    RecordWritten, Session, Step,
+    Acquire, Grant, NewSession, OpenOptions, PendingGrant, PendingGrants, Record, RecordDeleted,
+    RecordOptions, RecordWritten, Session, Step, Waitable,
 };
 pub use session_state::holding::{Holding, Waiting};
 pub use transport::endpoint::{Endpoint, EndpointError};
@@ -444,12 +495,13 @@ pub use transport::options::{ATTEMPT_TIMEOUT_DEFAULT, DEADLINE_DEFAULT, Options}
 pub use transport::tls::Tls;
 pub use transport::token::{Token, TokenError, TokenFileError};
 pub use trust::{REFETCH_AFTER_DEFAULT, TrustFileError, TrustFollower, TrustSettings};
-pub use watch::{Watch, Watched};
+pub use watch::{CurrentHolder, Follow, Watch, Watched};
 
 pub use epoch_core::{
     AttemptNumber, Certificate, Cursor, Epoch, GrantHandle, GrantHandleError, Holder, HolderKey,
     Incarnation, IntentId, OpenId, Pin, Pins, Position, Reason, Receipt, RequestId, Scope,
-    SessionHash, SessionId, StepNumber, Task, TaskAttempt, Thumbprint, VerifyError,
+    ScopeSet, ScopeSetError, SessionHash, SessionId, StepNumber, Task, TaskAttempt, Thumbprint,
+    VerifyError,
 };
 pub use epoch_proto::v1;
 

@@ -8,7 +8,7 @@
 //! | Steps that need no handle | `give_back.rs`, `holdings.rs`, `refresh.rs`, `signers.rs`, `request_id.rs` |
 //! | The keepalive task | `keepalive.rs`, `keepalive_thread.rs` |
 //! | The user's handles | `handle.rs`, `grant.rs` |
-//! | What users do with them | `open.rs`, `acquire.rs`, `hold.rs`, `request_guard.rs`, `transfer.rs`, `steps.rs`, `resume.rs`, `record.rs`, `shutdown.rs` |
+//! | What users do with them | `open.rs`, `wanted.rs`, `acquire.rs`, `hold.rs`, `request_guard.rs`, `transfer.rs`, `steps.rs`, `resume.rs`, `record.rs`, `shutdown.rs` |
 
 mod acquire;
 mod give_back;
@@ -28,11 +28,13 @@ mod shutdown;
 mod signers;
 mod steps;
 mod transfer;
+mod wanted;
 
 pub use self::acquire::Acquire;
 pub use self::grant::Grant;
 pub use self::handle::Session;
-pub use self::hold::{NewSession, PendingGrant};
+pub use self::hold::{NewSession, PendingGrant, PendingGrants};
 pub use self::open::OpenOptions;
 pub use self::record::{Record, RecordDeleted, RecordOptions, RecordWritten};
 pub use self::resume::Step;
+pub use self::wanted::Waitable;

@@ -1,6 +1,7 @@
 //! Watching scopes: each event once and in order, across reconnects and failovers.
 
 mod compaction;
+mod follow;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -16,9 +17,10 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Status, Streaming};
 
 use self::compaction::CompactionCheck;
+pub use self::follow::{CurrentHolder, Follow};
 use crate::client::Client;
 use crate::error::Error;
-use crate::event::{Ending, Event};
+use crate::event::Event;
 use crate::transport::channel::Channel;
 use crate::transport::pool::RemoteNode;
 use crate::transport::retry::{TryOutcome, backoff};
@@ -50,7 +52,10 @@ pub struct Watch {
     watched: Watched,
     /// The cursor up to which everything has been received.
     after: Option<Cursor>,
-    received: VecDeque<(Event, Ending)>,
+    /// Whether a stream without a cursor begins with the scope's current state.
+    wants_current: bool,
+    /// The unread events of the latest answer.
+    received: VecDeque<Event>,
     stream: Option<(Arc<RemoteNode>, OpenWatchStream)>,
     opening: Option<(Arc<RemoteNode>, OpeningStream)>,
     /// When the wait for the stream's next answer began.
@@ -63,16 +68,7 @@ impl Client {
     /// watch sees everything that happens after this call returns, and no write that was
     /// acknowledged before it began.
     pub async fn watch(&self, watched: Watched, after: Option<Cursor>) -> Result<Watch, Error> {
-        let mut watch = Watch {
-            client: self.clone(),
-            watched,
-            after,
-            received: VecDeque::new(),
-            stream: None,
-            opening: None,
-            waiting_since: None,
-            compaction: CompactionCheck::default(),
-        };
+        let mut watch = Watch::new(self.clone(), watched, after);
         if after.is_none() {
             // Wait for the first answer: until that gives a cursor, a reconnect could not resume.
             watch.receive().await?;
@@ -82,6 +78,20 @@ impl Client {
 }
 
 impl Watch {
+    fn new(client: Client, watched: Watched, after: Option<Cursor>) -> Self {
+        Self {
+            client,
+            watched,
+            after,
+            wants_current: false,
+            received: VecDeque::new(),
+            stream: None,
+            opening: None,
+            waiting_since: None,
+            compaction: CompactionCheck::default(),
+        }
+    }
+
     /// The next event. Cancel-safe: dropping the future loses nothing.
     ///
     /// # Errors
@@ -89,11 +99,6 @@ impl Watch {
     /// after that list's cursor. Unavailable if no node answered within a call's deadline: calling
     /// again resumes the watch. Any other refusal.
     pub async fn next(&mut self) -> Result<Event, Error> {
-        Ok(self.next_with_ending().await?.0)
-    }
-
-    /// Like [`next`](Self::next), but also returns why the epoch [`Event::ended`] has ended.
-    pub async fn next_with_ending(&mut self) -> Result<(Event, Ending), Error> {
         loop {
             if let Some(event) = self.received.pop_front() {
                 return Ok(event);
@@ -109,19 +114,23 @@ impl Watch {
         self.after
     }
 
-    /// Receives one answer, over a new stream if need be.
+    /// Receives one answer, and queues its events.
     async fn receive(&mut self) -> Result<(), Error> {
+        let answer = self.next_answer().await?;
+        self.accept(answer).map_err(|fault| {
+            // After a malformed answer, a new stream requests its events again.
+            self.stream = None;
+            Error::malformed("Watch", fault)
+        })
+    }
+
+    /// The next answer, over a new stream if need be.
+    async fn next_answer(&mut self) -> Result<v1::WatchResponse, Error> {
         let deadline = Instant::now() + self.client.transport().options.deadline + SILENCE_MAX;
         let mut pauses = backoff();
         loop {
             let (node, status) = match self.try_once().await {
-                Ok(answer) => {
-                    // After a malformed answer, a new stream requests its events again.
-                    return self.accept(answer).map_err(|fault| {
-                        self.stream = None;
-                        Error::malformed("Watch", fault)
-                    });
-                }
+                Ok(answer) => return Ok(answer),
                 Err(failed) => failed,
             };
             self.stream = None;
@@ -178,7 +187,7 @@ impl Watch {
                     let pool = self.client.transport().pool();
                     let next = self.compaction.next(pool.known());
                     let node = next.unwrap_or_else(|| pool.pick());
-                    let request = request(&self.watched, self.after);
+                    let request = request(&self.watched, self.after, self.wants_current);
                     let opening = open(self.client.clone(), request, Arc::clone(&node));
                     (node, OpeningStream(Box::pin(opening)))
                 });
@@ -207,17 +216,14 @@ impl Watch {
 
     /// Queues an answer's new events. A lagging node never moves the cursor back.
     fn accept(&mut self, answer: v1::WatchResponse) -> Result<(), WireError> {
-        let events = answer.events.into_iter().map(|event| {
-            let ending = Ending::from_wire(&event)?;
-            Event::from_wire(event).map(|event| (event, ending))
-        });
+        let events = answer.events.into_iter().map(Event::from_wire);
         let events = events.collect::<Result<Vec<_>, _>>()?;
         let cursor: Cursor = wire::parse(&answer.cursor)?;
         let before = self.after;
-        for (event, ending) in events {
+        for event in events {
             if self.after < Some(event.cursor) {
                 self.after = Some(event.cursor);
-                self.received.push_back((event, ending));
+                self.received.push_back(event);
             }
         }
         self.after = self.after.max(Some(cursor));
@@ -231,7 +237,7 @@ impl Watch {
     }
 }
 
-fn request(watched: &Watched, after: Option<Cursor>) -> v1::WatchRequest {
+fn request(watched: &Watched, after: Option<Cursor>, wants_current: bool) -> v1::WatchRequest {
     let (scope, prefix) = match watched {
         Watched::All => ("", ""),
         Watched::Scope(scope) => (scope.as_str(), ""),
@@ -241,6 +247,7 @@ fn request(watched: &Watched, after: Option<Cursor>) -> v1::WatchRequest {
         scope: scope.to_owned(),
         prefix: prefix.to_owned(),
         after: after.map(|cursor| cursor.to_string()),
+        current: wants_current && after.is_none(),
     }
 }
 

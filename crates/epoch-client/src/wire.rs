@@ -18,6 +18,8 @@ pub(crate) enum WireError {
     NoTtl,
     #[error("it is for another scope or session")]
     OtherGrant,
+    #[error("a grant's event names no holder")]
+    NoHolder,
     #[error("the number of grants is wrong")]
     GrantCount,
     #[error("its next page is an earlier one, so the list has no end")]

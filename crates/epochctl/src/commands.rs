@@ -77,7 +77,7 @@ pub(crate) enum CtlCommand {
     /// Show or clear the highest attempt of a job's task.
     #[command(subcommand)]
     Task(task::TaskCommand),
-    /// Acquire one scope, waiting if asked to, or several scopes, all or none.
+    /// Acquire one scope, any one of a set, or several scopes, all or none.
     Acquire(Box<acquire::AcquireArgs>),
     /// Cancel a wait for a scope.
     CancelWait(acquire::CancelWaitArgs),

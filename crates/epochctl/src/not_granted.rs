@@ -1,13 +1,15 @@
 //! Rewords a refused acquire for `run` and `acquire`. A node's message is written for callers of the
-//! API: it speaks of request ids, and does not name the scope's holder.
+//! API: it speaks of request ids, and names no holder after a wait.
 
+use std::fmt;
 use std::time::Duration;
 
 use epoch_client::{Client, v1};
-use epoch_core::{Reason, Scope};
+use epoch_core::{Reason, Scope, ScopeSet};
 use tokio::time::timeout;
 
 use crate::exit::CliError;
+use crate::output::joined;
 use crate::times;
 
 /// How long looking up the holder may delay the error.
@@ -16,9 +18,26 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// What the user asked for on the command line.
 #[derive(Debug)]
 pub(crate) struct Wanted<'a> {
-    pub(crate) scopes: &'a [Scope],
+    pub(crate) scopes: WantedScopes<'a>,
     pub(crate) wait: Option<Duration>,
     pub(crate) has_request_id: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum WantedScopes<'a> {
+    One(&'a Scope),
+    AnyOf(&'a ScopeSet),
+    AllOf(&'a [Scope]),
+}
+
+impl fmt::Display for WantedScopes<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::One(scope) => write!(f, "{scope}"),
+            Self::AnyOf(set) => write!(f, "one of {set}"),
+            Self::AllOf(scopes) => f.write_str(&joined(scopes.iter(), ", ")),
+        }
+    }
 }
 
 impl Wanted<'_> {
@@ -28,32 +47,34 @@ impl Wanted<'_> {
             Reason::parse(error.reason),
             Some(Reason::ScopeHeld | Reason::WaitExpired)
         );
-        let state = match is_held {
-            true => timeout(
-                LOOKUP_TIMEOUT,
-                readable_state(client, self.refused_scope(&error)),
-            )
-            .await
-            .ok(),
-            false => None,
+        let state = match self.refused_scope(&error).filter(|_| is_held) {
+            Some(scope) => timeout(LOOKUP_TIMEOUT, readable_state(client, scope))
+                .await
+                .ok(),
+            None => None,
         };
         self.reworded(error, state.flatten())
     }
 
-    /// Returns the scope that was refused. If several scopes were requested, the node's message begins
-    /// with that scope.
-    fn refused_scope(&self, error: &CliError) -> &Scope {
+    /// Returns the scope that was refused, unless a whole set was. If several scopes were requested,
+    /// the node's message begins with that scope.
+    fn refused_scope(&self, error: &CliError) -> Option<&Scope> {
         let is_named = |scope: &&Scope| error.message.starts_with(&format!("{scope}: "));
-        self.scopes.iter().find(is_named).unwrap_or(&self.scopes[0])
+        match self.scopes {
+            WantedScopes::One(scope) => Some(scope),
+            WantedScopes::AnyOf(_) => None,
+            WantedScopes::AllOf(scopes) => scopes.iter().find(is_named).or(scopes.first()),
+        }
     }
 
     fn reworded(&self, error: CliError, state: Option<v1::ScopeState>) -> CliError {
-        let scope = self.refused_scope(&error);
+        let refused = self.refused_scope(&error);
+        let scope = refused.map_or(self.scopes, WantedScopes::One);
         let held = state.and_then(|state| {
             let (holder, epoch) = (state.holder?, state.epoch?);
             Some(format!("held by {holder:?}, at epoch {epoch}"))
         });
-        let is_single = self.scopes.len() == 1;
+        let is_single = !matches!(self.scopes, WantedScopes::AllOf(_));
         let later = match is_single && self.wait.is_none() {
             true => "try again later, or add --wait to queue for it",
             false => "try again later",
@@ -69,6 +90,10 @@ impl Wanted<'_> {
             (Some(Reason::ScopeHeld | Reason::LockDelayed), ..) => {
                 return error.with_next_step(later);
             }
+            (Some(Reason::WaitExpired), _, Some(Duration::MAX)) => (
+                format!("the cluster gave up the wait for {scope}, because it was cut off"),
+                again.to_owned(),
+            ),
             (Some(Reason::WaitExpired), held, Some(wait)) => {
                 let wait = times::human(wait);
                 let held = held.map(|held| format!(", and it is {held}"));
@@ -122,7 +147,10 @@ mod tests {
     fn text(scopes: &[&str], has_request_id: bool, reason: Reason, holder: Option<&str>) -> String {
         let scopes: Vec<_> = scopes.iter().map(|name| name.parse().unwrap()).collect();
         let wanted = Wanted {
-            scopes: &scopes,
+            scopes: match &scopes[..] {
+                [scope] => WantedScopes::One(scope),
+                scopes => WantedScopes::AllOf(scopes),
+            },
             wait: (reason == Reason::WaitExpired).then_some(Duration::from_secs(5)),
             has_request_id,
         };

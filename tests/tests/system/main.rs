@@ -49,6 +49,7 @@ mod ordinary_hosts;
 mod ordinary_input;
 mod packaging;
 mod paging;
+mod pool;
 mod postgres;
 mod proxies;
 mod python;

@@ -75,11 +75,7 @@ async fn start_watches(cluster: &Cluster, count: u64) -> Result<JoinSet<Result<u
             readers.spawn(async move {
                 let mut events: Vec<Event> = Vec::new();
                 while events.last().is_none_or(|event| event.scope != LAST) {
-                    let (event, ending) = watch.next_with_ending().await?;
-                    events.push(Event {
-                        cause: ending.cause,
-                        ..event.into()
-                    });
+                    events.push(watch.next().await?.into());
                 }
                 Ok(digest(&events))
             });

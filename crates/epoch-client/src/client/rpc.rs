@@ -18,11 +18,12 @@ use tonic::{Request, Response, Status, Streaming};
 use uuid::Uuid;
 
 use super::Client;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::session_state::grant::WriteTurn;
 use crate::session_state::lease::LocalLease;
 use crate::transport::batch::TryPath;
 use crate::transport::channel::Channel;
+use crate::transport::retry::RESTART_PAUSE;
 use crate::transport::status::{LEADER_KEY, to_error};
 use crate::transport::tries::CallEffect::{self, Once, Read, Repeatable};
 use crate::transport::unary::CallTerms;
@@ -34,6 +35,8 @@ const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
 const ISSUER_WAIT: Duration = Duration::from_secs(12);
 /// How long a node may take to snapshot the largest state, before the first byte of a backup.
 const BACKUP_WAIT: Duration = Duration::from_secs(600);
+/// The longest wait that a node accepts.
+const WAIT_MS_MAX: u64 = 24 * 3_600 * 1_000;
 
 impl Client {
     /// Sends a request with retries, never in a batch. A node may hold it for up to `wait`.
@@ -222,7 +225,7 @@ impl Client {
     /// try opens the same session.
     ///
     /// # Errors
-    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if `open_id` is not a UUID, or is a
+    /// [`ErrorKind::Usage`] if `open_id` is not a UUID, or is a
     /// placeholder such as all zeros: two programs would share one session.
     pub async fn open(&self, mut request: v1::OpenRequest) -> Result<v1::Session, Error> {
         match &request.open_id {
@@ -234,7 +237,11 @@ impl Client {
         }
         let task = request.task.clone();
         let attempt = request.attempt;
-        let opened = self.send_batched(Repeatable, &request).await?;
+        let opened = self.send_batched(Repeatable, &request).await;
+        let opened = opened.map_err(|error| match &request.acquire {
+            Some(first) => explain_dropped_set(error, &first.scope, first.any_of.as_ref()),
+            None => error,
+        })?;
         if opened.task != task || opened.attempt != attempt {
             return Err(Error::ignored("its task and attempt"));
         }
@@ -270,8 +277,8 @@ impl Client {
         Ok(LocalLease::new(sent_ms, ttl_ms))
     }
 
-    /// Acquires a scope for a session, or waits for it. A repeat with the same request id is the
-    /// same acquire, and keeps its place in the queue.
+    /// Acquires a scope, or any one of a set, for a session, or waits for it. A repeat with the same
+    /// request id is the same acquire, and keeps its place in the queue.
     ///
     /// The call may take as long as the wait plus the usual deadline.
     ///
@@ -291,14 +298,67 @@ impl Client {
             request.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
             request.encode_to_vec()
         };
+        self.send_acquire(&request, wait, &encode).await
+    }
+
+    /// Like [`Client::acquire`], but waits without a limit, whatever the request's `wait` is. The
+    /// call outlasts an outage of the cluster, unless this client has never reached the cluster.
+    ///
+    /// # Errors
+    /// `WAIT_EXPIRED` if the cluster has given the wait up, because this client was cut off for
+    /// over 10 s. Wait again with a new request id.
+    pub async fn acquire_without_limit(
+        &self,
+        mut request: v1::AcquireRequest,
+    ) -> Result<v1::Grant, Error> {
+        // The transport repeats a waiting call every 40 s, and each repeat restarts the node's timer.
+        request.wait = Some(duration::from_ms(WAIT_MS_MAX));
+        let encode = |_left| request.encode_to_vec();
+        if self.transport().pool().home().is_none() {
+            // Report a wrong address, instead of waiting for it.
+            let reached = self.who_am_i(v1::WhoAmIRequest {}).await;
+            if let Err(error) = reached
+                && matches!(error.kind(), ErrorKind::Unavailable(_))
+                && !self.is_outage(&error)
+            {
+                return Err(error);
+            }
+        }
+        let mut is_unknown = false;
+        loop {
+            let error = match self.send_acquire(&request, Duration::MAX, &encode).await {
+                Ok(grant) => return Ok(grant),
+                Err(error) => error,
+            };
+            is_unknown |= error.outcome_unknown();
+            if !self.is_outage(&error) {
+                return Err(error.with_outcome_unknown(is_unknown));
+            }
+            tokio::time::sleep(RESTART_PAUSE).await;
+        }
+    }
+
+    async fn send_acquire(
+        &self,
+        request: &v1::AcquireRequest,
+        wait: Duration,
+        encode: &(dyn Fn(Duration) -> Vec<u8> + Sync),
+    ) -> Result<v1::Grant, Error> {
         let terms = CallTerms {
             effect: Repeatable,
             wait,
             batch_method: Some(v1::AcquireRequest::METHOD),
         };
-        self.transport()
-            .unary::<v1::AcquireRequest>(terms, &encode)
-            .await
+        let granted = self.transport().unary::<v1::AcquireRequest>(terms, encode);
+        let explain = |error| explain_dropped_set(error, &request.scope, request.any_of.as_ref());
+        granted.await.map_err(explain)
+    }
+
+    /// Whether `error` means that a cluster which this client has reached before does not serve
+    /// now. If no node has ever answered, the likelier cause is a wrong address.
+    pub(crate) fn is_outage(&self, error: &Error) -> bool {
+        matches!(error.kind(), ErrorKind::Unavailable(_))
+            && self.transport().pool().home().is_some()
     }
 
     /// Cancels a wait, and releases the grant if the wait had already got one.
@@ -308,9 +368,11 @@ impl Client {
     pub async fn give_up_wait(&self, request: v1::CancelWaitRequest) -> Result<(), Error> {
         let scope = request.scope.clone();
         let session_id = request.session_id.clone();
-        if let Some(epoch) = self.cancel_wait(request).await?.epoch {
+        let cancelled = self.cancel_wait(request).await?;
+        if let Some(epoch) = cancelled.epoch {
             let request = v1::ReleaseRequest {
-                scope,
+                // After a wait for a set, only the answer names the scope.
+                scope: cancelled.scope.unwrap_or(scope),
                 epoch,
                 session_id,
             };
@@ -488,6 +550,15 @@ impl Backup {
         let next = self.0.message().await;
         next.map_err(|status| to_error(&status))
     }
+}
+
+/// A node that does not know sets drops `any_of`, and then refuses the empty `scope`.
+fn explain_dropped_set(error: Error, scope: &str, any_of: Option<&v1::ScopeSet>) -> Error {
+    if any_of.is_none() || !scope.is_empty() || !error.is_about_field("scope") {
+        return error;
+    }
+    Error::node_too_old("no scope of the set was acquired")
+        .with_outcome_unknown(error.outcome_unknown())
 }
 
 fn random_id() -> String {

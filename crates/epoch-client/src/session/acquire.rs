@@ -5,15 +5,17 @@
 
 use std::time::Duration;
 
-use epoch_core::Scope;
+use epoch_core::{Reason, Scope, ScopeSet};
 use epoch_proto::{duration, v1};
 
 use super::grant::Grant;
 use super::handle::Session;
 use super::request_guard::RequestIdGuard;
 use super::request_id::AcquireKey;
+use super::wanted::{Waitable, Wanted};
 use crate::error::Error;
 use crate::session_state::grant::GrantOptions;
+use crate::transport::retry::RESTART_PAUSE;
 use crate::wire::WireError;
 
 impl Session {
@@ -34,6 +36,12 @@ impl Session {
         Acquire::new(self.clone(), scope.clone())
     }
 
+    /// Starts an acquire of any one scope of a set. [`Grant::scope`] says which it is. A scope that
+    /// this session already holds counts as taken, so each such acquire gets another one.
+    pub fn request_any(&self, set: &ScopeSet) -> Acquire<ScopeSet> {
+        Acquire::new(self.clone(), set.clone())
+    }
+
     /// Acquires 1 to 64 scopes, all or none, without waiting. The grants are in the order of
     /// `scopes`.
     ///
@@ -49,8 +57,8 @@ impl Session {
     }
 }
 
-/// An acquire of one or many scopes that has not been sent yet. By default it does not wait; an
-/// acquire of one scope can [`wait`](Acquire::wait). It acts in a [`Session`], or in the
+/// An acquire that has not been sent yet: of one scope, of any one of a set, or of many. By default
+/// it does not wait; the first two can [`wait`](Acquire::wait). It acts in a [`Session`], or in the
 /// [`NewSession`](crate::NewSession) of [`Client::hold`](crate::Client::hold).
 #[derive(Debug, Clone)]
 #[must_use = "nothing is acquired until it is sent"]
@@ -72,6 +80,21 @@ impl<Of, In> Acquire<Of, In> {
             wait: Duration::ZERO,
             reissue: false,
             seen: None,
+        }
+    }
+
+    /// The same acquire in another session.
+    pub(super) fn in_session(&self, session: Session) -> Acquire<Of>
+    where
+        Of: Clone,
+    {
+        Acquire {
+            session,
+            of: self.of.clone(),
+            options: self.options.clone(),
+            wait: self.wait,
+            reissue: self.reissue,
+            seen: self.seen.clone(),
         }
     }
 
@@ -102,23 +125,49 @@ impl<Of, In> Acquire<Of, In> {
     }
 }
 
-impl<In> Acquire<Scope, In> {
-    /// Waits up to this long, at most 24 h, in the scope's first-come, first-served queue.
+impl<Of: Waitable, In> Acquire<Of, In> {
+    /// Waits in a first-come, first-served queue: up to this long, at most 24 h, or without a limit
+    /// if this is [`Duration::MAX`]. A freed scope goes to the longest wait that wants it, whether
+    /// for that one scope or for a set.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
     }
 
+    pub(super) fn into_wanted(self) -> Acquire<Wanted, In> {
+        Acquire {
+            session: self.session,
+            of: self.of.wanted(),
+            options: self.options,
+            wait: self.wait,
+            reissue: self.reissue,
+            seen: self.seen,
+        }
+    }
+}
+
+impl<In> Acquire<Scope, In> {
     /// Presents the highest certificate of the scope that the caller has seen. If the cluster does
     /// not know that epoch, its disks were rolled back, and it alerts its operators.
     pub fn seen(mut self, certificate: impl Into<String>) -> Self {
         self.seen = Some(certificate.into());
         self
     }
+}
+
+impl<In> Acquire<Wanted, In> {
+    pub(super) fn is_unlimited(&self) -> bool {
+        self.wait == Duration::MAX
+    }
 
     pub(super) fn key(&self) -> AcquireKey {
+        let (scopes, any_of) = match &self.of {
+            Wanted::Scope(scope) => (vec![scope.clone()], None),
+            Wanted::AnyOf(set) => (Vec::new(), Some(set.digest())),
+        };
         AcquireKey {
-            scopes: vec![self.of.clone()],
+            scopes,
+            any_of,
             many: false,
             options: self.options.clone(),
             reissue: self.reissue,
@@ -133,7 +182,9 @@ impl Acquire {
         self.reissue = true;
         self
     }
+}
 
+impl<Of: Waitable> Acquire<Of> {
     /// Sends the acquire.
     ///
     /// If the future is dropped during a wait, the wait is cancelled in the background, and a grant
@@ -144,8 +195,31 @@ impl Acquire {
     /// The same errors as [`Session::acquire`]. `WAIT_EXPIRED` if the scope did not become free in
     /// time.
     pub async fn send(self) -> Result<Grant, Error> {
-        let granted = self.call().await;
-        self.session.explain_replacement(granted).await
+        self.into_wanted().granted().await
+    }
+}
+
+impl Acquire<Wanted> {
+    pub(super) async fn granted(&self) -> Result<Grant, Error> {
+        loop {
+            let granted = self.call().await;
+            match self.session.explain_replacement(granted).await {
+                Err(error) if self.is_unlimited() && self.was_given_up(&error) => {
+                    tokio::time::sleep(RESTART_PAUSE).await;
+                }
+                granted => return granted,
+            }
+        }
+    }
+
+    /// Whether the cluster has ended the wait, or the grant that it got, while this client was cut
+    /// off. A superseded reissue does not count: the session's next process may have the scope.
+    fn was_given_up(&self, error: &Error) -> bool {
+        match error.reason() {
+            Some(Reason::WaitExpired) => true,
+            Some(Reason::EpochSuperseded) => !self.reissue,
+            _ => false,
+        }
     }
 
     async fn call(&self) -> Result<Grant, Error> {
@@ -154,8 +228,10 @@ impl Acquire {
         let wait_ms = duration::ceil_ms(self.wait);
         let key = self.key();
         let id = RequestIdGuard::take(session, &key, wait_ms > 0);
+        let (scope, any_of) = self.of.to_wire();
         let request = v1::AcquireRequest {
-            scope: self.of.as_str().to_owned(),
+            scope,
+            any_of,
             session_id: session.id().to_string(),
             request_id: id.first,
             wait: (wait_ms > 0).then(|| duration::from_ms(wait_ms)),
@@ -166,10 +242,17 @@ impl Acquire {
             signatures: self.options.signatures,
             seen: self.seen.clone(),
         };
-        let answer = session.until_lost(session.client().acquire(request)).await;
-        let granted = id.settle(answer)?;
+        let client = session.client();
+        let call = async {
+            match self.is_unlimited() {
+                true => Box::pin(client.acquire_without_limit(request)).await,
+                false => client.acquire(request).await,
+            }
+        };
+        let granted = id.settle(session.until_lost(call).await)?;
         session.check_not_lost()?;
-        Grant::from_wire(session.clone(), &self.of, &self.options, granted)
+        let scope = self.of.scope_of(&granted)?;
+        Grant::from_wire(session.clone(), &scope, &self.options, granted)
     }
 }
 
@@ -185,6 +268,7 @@ impl Acquire<Vec<Scope>> {
         session.check_not_lost()?;
         let key = AcquireKey {
             scopes: self.of.clone(),
+            any_of: None,
             many: true,
             options: self.options.clone(),
             reissue: false,

@@ -49,11 +49,15 @@ impl<'a> RequestIdGuard<'a> {
     pub(super) fn settle<T>(mut self, result: Result<T, Error>) -> Result<T, Error> {
         // If the wait has expired or was cancelled, do not reuse its request id, even if an earlier
         // try got no answer. That id cannot start another wait.
-        let wait_ended = [Some(Reason::WaitExpired), Some(Reason::WaitCancelled)];
+        let wait_ended = [Reason::WaitExpired, Reason::WaitCancelled].map(Some);
+        let is_spent = |error: &Error| {
+            // The same holds if the wait was granted, and that grant has ended.
+            let is_wait = matches!(self.on_drop, RequestIdFate::CancelWait);
+            wait_ended.contains(&error.reason())
+                || (is_wait && error.reason() == Some(Reason::EpochSuperseded))
+        };
         self.on_drop = match &result {
-            Err(error) if error.outcome_unknown() && !wait_ended.contains(&error.reason()) => {
-                RequestIdFate::Reuse
-            }
+            Err(error) if error.outcome_unknown() && !is_spent(error) => RequestIdFate::Reuse,
             Ok(_) | Err(_) => RequestIdFate::Retire,
         };
         result

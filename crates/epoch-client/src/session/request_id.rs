@@ -24,7 +24,10 @@ pub(super) const FIRST_REQUEST_ID: u64 = 1;
 /// among them, because it shrinks with every try.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct AcquireKey {
+    /// Empty for an acquire of any one of a set.
     pub(super) scopes: Vec<Scope>,
+    /// The digest of that set.
+    pub(super) any_of: Option<[u8; 32]>,
     pub(super) many: bool,
     pub(super) options: GrantOptions,
     pub(super) reissue: bool,

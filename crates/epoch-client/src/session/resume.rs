@@ -34,6 +34,7 @@ pub struct Step {
     beside_from: Option<StepNumber>,
     given_up: Vec<StepNumber>,
     holder: Option<Holder>,
+    metadata: Option<String>,
 }
 
 impl Step {
@@ -46,6 +47,7 @@ impl Step {
             beside_from: None,
             given_up: Vec::new(),
             holder: None,
+            metadata: None,
         }
     }
 
@@ -74,6 +76,12 @@ impl Step {
         self
     }
 
+    /// Replaces the grant's metadata from this step on, for example with the new holder's address.
+    pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
+        self.metadata = Some(metadata.into());
+        self
+    }
+
     fn request(&self, handle: &GrantHandle) -> v1::ResumeRequest {
         // The low 52 bits of a version 4 UUID are random. The next bit keeps the id above 0.
         let (_, random) = Uuid::new_v4().as_u64_pair();
@@ -90,6 +98,7 @@ impl Step {
             follow: false,
             audience: handle.audience().to_vec(),
             signatures: handle.signatures(),
+            metadata: self.metadata.clone(),
         }
     }
 }
@@ -241,9 +250,7 @@ fn explain_resume(handle: &GrantHandle, error: Error) -> Error {
         // During a rolling upgrade, a node of version 0.2.0 does not have the call.
         ErrorKind::Refused(Reason::Unimplemented | Reason::NotFound)
         | ErrorKind::Protocol(Code::Unimplemented) => {
-            let message = format!("{grant} was not resumed: a node is older than version 0.3.0");
-            Error::refused(Reason::Unimplemented, message)
-                .with_next_step("upgrade every node, and run `epochctl version raise --to 6`")
+            Error::node_too_old(format!("{grant} was not resumed"))
         }
         ErrorKind::SessionLost(Loss::Expired) => lost(Reason::SessionExpired),
         // Only this step's lease has lapsed. Another step may be renewing the session.

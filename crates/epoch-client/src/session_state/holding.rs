@@ -20,10 +20,10 @@ pub struct Holding {
 /// A wait of a session in a scope's queue, as the cluster lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Waiting {
-    /// The scope.
+    /// The scope. If the wait is for a set, this is the set's first scope in byte order.
     pub scope: Scope,
     /// The request id of the waiting acquire.
     pub request_id: RequestId,
-    /// How many waits are ahead of this one; 0 means that it is next.
+    /// How many earlier waits want the same scope, or the same set.
     pub ahead: u32,
 }

@@ -34,6 +34,7 @@ async fn every_option_of_an_acquire_is_sent() {
         metadata: "job 7".to_owned(),
         signatures: 2,
         seen: Some("highest".to_owned()),
+        any_of: None,
     };
     assert_eq!(node.requests::<AcquireRequest>(), [sent]);
 }

@@ -57,6 +57,9 @@ pub(super) enum WatchStep {
     /// The node sends an answer. The fields are the cursors of its events, and the cursor of the
     /// answer itself.
     Events(&'static [&'static str], &'static str),
+    /// The node sends an answer with events of these kinds and epochs. An event's cursor is its
+    /// place in the answer, at the given log index.
+    Changes(u64, &'static [(&'static str, u64)]),
     Fail(Reason),
     End,
 }
@@ -106,6 +109,10 @@ pub(super) struct NodeScript {
     pub(super) certificate: String,
     /// The epoch to report for a cancelled wait that had already been granted its scope.
     pub(super) cancelled_epoch: Option<u64>,
+    /// The scope of that grant, if the wait was for a set.
+    pub(super) cancelled_scope: Option<String>,
+    /// One more detail of each refusal.
+    pub(super) detail: Option<(&'static str, &'static str)>,
     /// What every session holds, and waits for.
     pub(super) grants: Vec<v1::SessionGrant>,
     pub(super) waits: Vec<v1::SessionWait>,
@@ -329,7 +336,12 @@ impl FakeNode {
     }
 
     fn refusal(&self, reason: Reason) -> Status {
-        let details = [("attempt".to_owned(), self.script().attempt.to_string())];
+        let mut details = vec![("attempt".to_owned(), self.script().attempt.to_string())];
+        details.extend(
+            self.script()
+                .detail
+                .map(|(name, value)| (name.into(), value.into())),
+        );
         let mut status = epoch_proto::refusal(reason, "refused by the test", &details);
         *status.metadata_mut() = self.respond(()).metadata().clone();
         status
@@ -441,6 +453,7 @@ impl FakeNode {
                     events: events.iter().map(event).collect(),
                     cursor: cursor.to_owned(),
                 }),
+                WatchStep::Changes(index, changes) => Ok(changes_at(index, changes)),
                 WatchStep::Fail(reason) => Err(self.refusal(reason)),
                 WatchStep::End => return,
             }));
@@ -448,6 +461,24 @@ impl FakeNode {
             sleep(Duration::from_millis(1)).await;
         }
         answers.closed().await;
+    }
+}
+
+fn changes_at(index: u64, changes: &[(&str, u64)]) -> v1::WatchResponse {
+    let event = |(&(kind, epoch), offset): (&(&str, u64), u32)| v1::Event {
+        kind: kind.to_owned(),
+        scope: "a".to_owned(),
+        epoch,
+        holder: Some(holder().to_string()),
+        session: Some("A".repeat(43)),
+        metadata: Some(format!("host-{epoch}")),
+        granted_ms: Some(epoch),
+        cursor: format!("{index}.{offset}"),
+        ..v1::Event::default()
+    };
+    v1::WatchResponse {
+        events: changes.iter().zip(1..).map(event).collect(),
+        cursor: format!("{index}.{}", changes.len()),
     }
 }
 

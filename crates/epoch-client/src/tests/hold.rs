@@ -128,3 +128,18 @@ async fn the_close_of_a_late_grant_can_be_awaited_after_its_call_is_dropped() {
     client.finish_closes().await.unwrap();
     assert_eq!(node.count::<CloseRequest>(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn several_scopes_share_one_session_which_a_refusal_closes() {
+    let node = FakeNode::start();
+    node.reply::<v1::AcquireManyRequest>(&[Refuse(Reason::ScopeHeld), Serve]);
+    node.script().detail = Some(("holder", "rival"));
+    let scopes = ["b", "a"].map(scope);
+    let acquire = client(&[&node]).hold_many(&scopes, &holder(), OpenOptions::new(TTL));
+    let error = acquire.clone().send().await.unwrap_err();
+    assert_eq!(error.holder().map(Holder::as_str), Some("rival"));
+    node.received::<CloseRequest>(1).await;
+    let grants = acquire.send().await.unwrap();
+    assert!(grants.iter().map(Grant::scope).eq(&scopes));
+    assert_eq!(node.count::<OpenRequest>(), 2);
+}

@@ -49,6 +49,7 @@ async fn grants_and_then_waits_are_listed_over_pages() {
         scope: format!("w{request_id}"),
         request_id,
         ahead,
+        any_of: None,
     };
     node.script().waits = [(7, 2), (8, 1), (9, 0)].map(wait).to_vec();
     node.script().grants[2].request_id = 2;

@@ -14,6 +14,10 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// the end of an election.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
+/// The pause before a wait or a [`Follow`](crate::Follow) begins again. Some failures come at once,
+/// and would otherwise make a busy loop.
+pub(crate) const RESTART_PAUSE: Duration = Duration::from_millis(100);
+
 /// What a failed try says about the request, and about whether to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TryOutcome {

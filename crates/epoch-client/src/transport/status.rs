@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::retry::{TryOutcome, classify, sources};
-use crate::error::{Error, Overtaken};
+use crate::error::{Error, Overtaken, RefusalDetail};
 
 /// The metadata key under which every answer names the leader.
 pub(crate) const LEADER_KEY: &str = "epochd-leader";
@@ -38,7 +38,17 @@ pub(crate) fn to_error(status: &Status) -> Error {
             let number = |name| epoch_proto::detail_of(status, name)?.parse().ok();
             let ids = number("highest").zip(number("forgotten"));
             let overtaken = ids.map(|(highest, forgotten)| Overtaken { highest, forgotten });
-            Error::refused(reason, status.message()).with_overtaken(overtaken)
+            let detail = overtaken.map(RefusalDetail::Overtaken);
+            Error::refused(reason, status.message()).with_detail(detail)
+        }
+        (Some(reason @ Reason::ScopeHeld), _) => {
+            let holder =
+                epoch_proto::detail_of(status, "holder").and_then(|name| name.parse().ok());
+            Error::refused(reason, status.message()).with_detail(holder.map(RefusalDetail::Holder))
+        }
+        (Some(reason @ Reason::InvalidArgument), _) => {
+            let field = epoch_proto::detail_of(status, "field");
+            Error::refused(reason, status.message()).with_detail(field.map(RefusalDetail::Field))
         }
         (Some(reason), _) => Error::refused(reason, status.message()),
         // `OutOfRange` is tonic's code for a message above the server's size limit.

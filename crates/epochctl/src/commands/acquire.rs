@@ -8,12 +8,11 @@ use epoch_client::{Client, Error, ErrorKind};
 use epoch_core::{Reason, RequestId, Scope};
 use epoch_proto::v1;
 
-use self::settle::SentAcquire;
+use self::settle::{SentAcquire, cancel_command};
 use crate::args::{AcquireFlags, Globals, SessionFlag, remark_if_slip};
 use crate::commands::scope::position;
-use crate::escape::shell_word;
 use crate::exit::{CliError, CliResult};
-use crate::not_granted::Wanted;
+use crate::not_granted::{Wanted, WantedScopes};
 use crate::output::{joined, pairs, remark};
 use crate::supervisor::signals::CaughtSignals;
 use crate::{files, times};
@@ -25,14 +24,15 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct AcquireArgs {
     /// Up to 64 scopes, such as reports/research-note. Several are acquired all or none, without
     /// --wait, --reissue or --seen.
-    #[arg(required = true, num_args = 1.., value_name = "SCOPE")]
+    #[arg(num_args = 1.., value_name = "SCOPE")]
+    #[arg(required_unless_present = "any", conflicts_with = "any")]
     scopes: Vec<Scope>,
     #[command(flatten)]
     session: SessionFlag,
     #[command(flatten)]
     flags: AcquireFlags,
     /// If the session already holds the scope, end that grant and take the next epoch.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "any")]
     reissue: bool,
     /// The request's id. Running the command again with the same id retries the same acquire. Several
     /// scopes use consecutive ids from this one. Default: generated from the time.
@@ -40,7 +40,7 @@ pub(crate) struct AcquireArgs {
     request_id: Option<RequestId>,
     /// Your highest certificate for the scope, or @FILE. If the cluster does not know that epoch, its
     /// disks were rolled back, and the cluster alerts its operators.
-    #[arg(long, value_name = "CERTIFICATE")]
+    #[arg(long, value_name = "CERTIFICATE", conflicts_with = "any")]
     seen: Option<String>,
 }
 
@@ -51,37 +51,48 @@ impl AcquireArgs {
         for scope in &self.scopes {
             remark_if_slip("scope", scope.as_str());
         }
+        let any_of = self.flags.any_of()?;
+        let scopes = match (&any_of, &self.scopes[..]) {
+            (Some(set), _) => WantedScopes::AnyOf(set),
+            (None, [scope]) => WantedScopes::One(scope),
+            (None, scopes) => WantedScopes::AllOf(scopes),
+        };
         let sent = SentAcquire {
             client: &client,
             cancel: v1::CancelWaitRequest {
-                scope: self.scopes[0].to_string(),
+                scope: self
+                    .scopes
+                    .first()
+                    .map(Scope::to_string)
+                    .unwrap_or_default(),
                 session_id: self.session.id()?,
                 request_id: id,
             },
             wanted: Wanted {
-                scopes: &self.scopes,
+                scopes,
                 wait: self.flags.wait,
                 has_request_id: self.request_id.is_some(),
             },
         };
-        let [scope] = &self.scopes[..] else {
+        if let WantedScopes::AllOf(_) = scopes {
             let request = self.request_for_many(&sent.cancel.session_id, id)?;
             let granted = client.acquire_many(request.clone()).await;
             let repeat = Box::pin(client.acquire_many(request));
             let granted = sent.settle(granted, repeat).await?;
             let text = || joined(granted.grants.iter().map(grant_text), "\n\n");
             return cli.printer.result(&granted, text);
-        };
+        }
         let seen = self.seen.as_deref().map(files::read_certificate);
         let request = v1::AcquireRequest {
-            scope: scope.to_string(),
+            scope: sent.cancel.scope.clone(),
+            any_of: any_of.as_ref().map(Into::into),
             session_id: sent.cancel.session_id.clone(),
             request_id: id,
             audience: self.flags.audience,
             wait: self.flags.wait.map(times::to_api),
             reissue: self.reissue,
             lock_delay: self.flags.lock_delay.map(times::to_api),
-            metadata: self.flags.metadata,
+            metadata: self.flags.metadata.unwrap_or_default(),
             signatures: self.flags.signed.signatures,
             seen: seen.transpose()?,
         };
@@ -90,11 +101,15 @@ impl AcquireArgs {
                 "to cancel or resume this wait, use --request-id {id}"
             ));
         }
-        let granted = match request.wait {
-            Some(_) => wait_until_signal(&client, request.clone(), &sent.cancel).await?,
-            None => client.acquire(request.clone()).await,
+        let acquire = async || match self.flags.wait {
+            Some(Duration::MAX) => client.acquire_without_limit(request.clone()).await,
+            _ => client.acquire(request.clone()).await,
         };
-        let repeat = Box::pin(client.acquire(request));
+        let granted = match request.wait {
+            Some(_) => wait_until_signal(&client, Box::pin(acquire()), &sent.cancel).await?,
+            None => Box::pin(acquire()).await,
+        };
+        let repeat = Box::pin(acquire());
         let grant = sent.settle(granted, repeat).await?;
         cli.printer.result(&grant, || grant_text(&grant))
     }
@@ -122,7 +137,7 @@ impl AcquireArgs {
             request_id,
             audience: self.flags.audience.clone(),
             lock_delay: self.flags.lock_delay.map(times::to_api),
-            metadata: self.flags.metadata.clone(),
+            metadata: self.flags.metadata.clone().unwrap_or_default(),
             signatures: self.flags.signed.signatures,
         })
     }
@@ -131,14 +146,14 @@ impl AcquireArgs {
 /// Waits for a scope. A terminating signal cancels the wait, and is reported as the outer error.
 async fn wait_until_signal(
     client: &Client,
-    request: v1::AcquireRequest,
+    acquiring: impl Future<Output = Result<v1::Grant, Error>>,
     cancel: &v1::CancelWaitRequest,
 ) -> CliResult<Result<v1::Grant, Error>> {
     // Catch signals before the wait exists, so that no signal can leave the wait in the queue.
     let mut signals = CaughtSignals::terminating()?;
     tokio::select! {
         biased;
-        granted = client.acquire(request) => Ok(granted),
+        granted = acquiring => Ok(granted),
         _signal = signals.next() => {
             let cancelling = client.give_up_wait(cancel.clone());
             Err(interrupted(signals.clean_up(CANCEL_TIMEOUT, cancelling).await, cancel))
@@ -149,7 +164,10 @@ async fn wait_until_signal(
 /// Builds the error for an interrupted wait. `cancelled` is `None` if the cancellation was
 /// abandoned.
 fn interrupted(cancelled: Option<Result<(), Error>>, wait: &v1::CancelWaitRequest) -> CliError {
-    let message = format!("the wait for {} was interrupted", wait.scope);
+    let message = match wait.scope.as_str() {
+        "" => "the wait for the set was interrupted".to_owned(),
+        scope => format!("the wait for {scope} was interrupted"),
+    };
     let why = match cancelled {
         Some(Ok(())) => {
             return CliError::refused(Reason::WaitCancelled, message).with_next_step(
@@ -166,15 +184,14 @@ fn interrupted(cancelled: Option<Result<(), Error>>, wait: &v1::CancelWaitReques
         Some(Err(error)) => error.to_string(),
         None => "no answer came in time".to_owned(),
     };
-    let scope = shell_word(&wait.scope);
-    let id = wait.request_id;
     CliError::unavailable(
         format!(
             "{message}, and is not known to be cancelled ({why}): it may stay queued for 10s more, \
              and if it is granted, the session holds the scope until it ends"
         ),
         format!(
-            "cancel it with `epochctl cancel-wait {scope} --request-id {id}`, or close the session"
+            "cancel it with `{}`, or close the session",
+            cancel_command(wait)
         ),
     )
 }
@@ -204,7 +221,11 @@ fn request_id_now() -> CliResult<RequestId> {
 #[derive(Debug, clap::Args)]
 pub(crate) struct CancelWaitArgs {
     /// The scope that the session waits for.
-    scope: Scope,
+    #[arg(required_unless_present = "any")]
+    scope: Option<Scope>,
+    /// Cancel the wait of an `acquire --any`. Name no scope.
+    #[arg(long, conflicts_with = "scope")]
+    any: bool,
     #[command(flatten)]
     session: SessionFlag,
     /// The request id of the waiting acquire.
@@ -215,7 +236,7 @@ pub(crate) struct CancelWaitArgs {
 impl CancelWaitArgs {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         let request = v1::CancelWaitRequest {
-            scope: self.scope.into(),
+            scope: self.scope.map(String::from).unwrap_or_default(),
             session_id: self.session.id()?,
             request_id: self.request_id.get(),
         };
@@ -223,7 +244,9 @@ impl CancelWaitArgs {
         let text = match (answer.cancelled, answer.epoch) {
             (true, _) => "cancelled",
             (false, Some(epoch)) => {
-                &format!("already granted at epoch {epoch}: release it if unwanted")
+                let scope = answer.scope.as_ref().map(|scope| format!(" {scope}"));
+                let scope = scope.unwrap_or_default();
+                &format!("already granted{scope} at epoch {epoch}: release it if unwanted")
             }
             (false, None) => "there was no such wait; if its request arrives late, it is refused",
         };

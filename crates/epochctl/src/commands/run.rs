@@ -12,7 +12,6 @@ mod steps;
 use std::process::ExitCode;
 
 use epoch_client::Client;
-use epoch_core::Scope;
 
 use crate::supervisor::signals::CaughtSignals;
 
@@ -24,6 +23,7 @@ use crate::args::{Globals, remark_if_slip};
 use crate::commands::session::remark_on_short_ttl;
 use crate::exit::{CliError, CliResult};
 use crate::handle_file;
+use crate::not_granted::WantedScopes;
 
 impl RunArgs {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
@@ -43,6 +43,7 @@ impl RunArgs {
             }
             handle_file::check_writable(file)?;
         }
+        let any_of = self.flags.any_of()?;
         let step = self.resume.as_ref().map(|_| self.step()).transpose()?;
         let handle = self.resume.as_deref().map(handle_file::read).transpose()?;
         let client = cli.client()?;
@@ -52,27 +53,31 @@ impl RunArgs {
         let mut signals = CaughtSignals::terminating().map_err(run_failed)?;
         // USR1 and USR2 are discarded until there is a command.
         drop(CaughtSignals::user_defined().map_err(run_failed)?);
-        match (handle.zip(step), &self.scope) {
-            (Some((handle, step)), _) => {
-                steps::resume(&self, &client, &handle, step, &mut signals).await
+        let scopes = match (handle.zip(step), &self.scope, &any_of) {
+            (Some((handle, step)), ..) => {
+                return steps::resume(&self, &client, &handle, step, &mut signals).await;
             }
-            (None, Some(scope)) => self.hold(&client, scope, &mut signals).await,
-            (None, None) => unreachable!("clap requires a scope or --resume"),
-        }
+            (None, Some(scope), _) => {
+                remark_if_slip("scope", scope.as_str());
+                WantedScopes::One(scope)
+            }
+            (None, None, Some(set)) => WantedScopes::AnyOf(set),
+            (None, None, None) => unreachable!("clap requires a scope, --any or --resume"),
+        };
+        self.hold(&client, scopes, &mut signals).await
     }
 
     /// Acquires the scope and runs the command. Then releases the scope, or detaches its grant.
     async fn hold(
         &self,
         client: &Client,
-        scope: &Scope,
+        scopes: WantedScopes<'_>,
         signals: &mut CaughtSignals,
     ) -> CliResult<ExitCode> {
-        remark_if_slip("scope", scope.as_str());
         remark_on_short_ttl(self.ttl());
         remarks::remark_on_grace(self.grace, self.ttl());
-        let mut opening = Box::pin(RunSession::open(client, self, scope));
-        let session = tokio::select! {
+        let mut opening = Box::pin(RunSession::open(client, self, scopes));
+        let mut session = tokio::select! {
             biased;
             signal = signals.next_number() => {
                 // The cluster may have opened the session already, so await the reply and clean up.
@@ -90,7 +95,7 @@ impl RunArgs {
             signal = signals.next_number() => {
                 return Err(interrupted(signal, signals, session.release(None)).await);
             }
-            acquired = session.acquire() => acquired,
+            acquired = Box::pin(session.acquire()) => acquired,
         };
         let mut result = match &acquired {
             Ok(grant) => run_command(self, client, grant, signals).await,

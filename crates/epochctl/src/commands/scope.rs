@@ -44,7 +44,7 @@ fn scope_text(state: &v1::ScopeState) -> String {
         pairs(&[
             ("scope", scope),
             ("epoch", &or_dash(&state.epoch)),
-            ("granted", &times::granted(state.epoch)),
+            ("granted", &times::granted_at(state.granted_ms)),
             ("holder", &or_dash(&state.holder)),
             ("session hash", &or_dash(&state.session)),
             ("position", &position(state.position.as_ref())),
@@ -93,6 +93,7 @@ impl ListArgs {
             delayed: self.delayed,
             limit: self.paging.limit(),
             page: self.paging.page,
+            readable_only: true,
         };
         let all = cli.client()?.list(request).await?;
         if self.delayed && !all.delayed() {
@@ -108,8 +109,9 @@ impl ListArgs {
                     ("SCOPE", &|state| state.scope.clone()),
                     ("EPOCH", &|state| or_dash(&state.epoch)),
                     ("HOLDER", &|state| or_dash(&state.holder)),
-                    ("GRANTED", &|state| times::granted(state.epoch)),
+                    ("GRANTED", &|state| times::granted_at(state.granted_ms)),
                     ("WAITING", &|state| state.waiting.to_string()),
+                    ("METADATA", &|state| or_dash(&state.metadata)),
                 ],
             )
         })?;

@@ -253,6 +253,7 @@ fn the_commands_for_steps_refuse_flags_that_cannot_apply() {
         "run --resume grant --detach grant -- true",
         "run --resume grant --ttl 10m -- true",
         "run --resume grant --wait -- true",
+        "run --resume grant --any a b -- true",
         "run --resume grant --signatures 2 -- true",
         "release a/b --handle grant",
         "release --handle grant --epoch 42",
@@ -264,4 +265,29 @@ fn the_commands_for_steps_refuse_flags_that_cannot_apply() {
         let kind = parse(line).unwrap_err().kind();
         assert_eq!(kind, ErrorKind::MissingRequiredArgument, "{line}");
     }
+}
+
+#[test]
+fn the_commands_for_pools_refuse_flags_that_cannot_apply() {
+    for line in [
+        "acquire --any a b --wait forever",
+        "cancel-wait --any --request-id 7",
+        "run --wait --any a b --any c -- true",
+        "watch --current a",
+    ] {
+        parse(line).unwrap();
+    }
+    for line in [
+        "acquire a --any b c",
+        "acquire --any a b --reissue",
+        "run a --any b c -- true",
+        "run --any a b --holder h --open-id 2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11 -- true",
+        "watch --current --prefix a",
+        "watch --current a --after 7.0",
+    ] {
+        let kind = parse(line).unwrap_err().kind();
+        assert_eq!(kind, ErrorKind::ArgumentConflict, "{line}");
+    }
+    let kind = parse("cancel-wait --request-id 7").unwrap_err().kind();
+    assert_eq!(kind, ErrorKind::MissingRequiredArgument);
 }

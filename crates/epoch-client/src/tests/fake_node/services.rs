@@ -11,12 +11,19 @@ use crate::v1::step_service_server::StepService;
 use crate::v1::task_service_server::TaskService;
 use crate::v1::trust_service_server::TrustService;
 
+/// The scope that the node grants: of a set, the last.
+fn chosen(scope: String, any_of: Option<v1::ScopeSet>) -> String {
+    any_of.map_or(scope, |set| set.prefix + set.names.last().unwrap())
+}
+
 impl NodeScript {
     fn open(&self, request: OpenRequest) -> v1::Session {
         let session_id = format!("{}.7.0", request.open_id.unwrap());
         let first = request.acquire.filter(|_| self.grants_at_open);
         v1::Session {
-            grant: first.map(|first| self.grant(first.scope, &session_id, self.epoch)),
+            grant: first.map(|first| {
+                self.grant(chosen(first.scope, first.any_of), &session_id, self.epoch)
+            }),
             session_id,
             ttl: request.ttl,
             task: request.task.filter(|_| !self.ignores_attempts),
@@ -159,11 +166,15 @@ fake_service! {
 fake_service! {
     EpochService {
         acquire(AcquireRequest) -> Grant
-            = |script, request| script.grant(request.scope, &request.session_id, script.epoch);
+            = |script, request| {
+                let scope = chosen(request.scope, request.any_of);
+                script.grant(scope, &request.session_id, script.epoch)
+            };
         acquire_many(AcquireManyRequest) -> AcquireManyResponse = NodeScript::grant_many;
         cancel_wait(CancelWaitRequest) -> CancelWaitResponse = |script, _| {
             let epoch = script.cancelled_epoch;
-            v1::CancelWaitResponse { cancelled: epoch.is_none(), epoch }
+            let scope = script.cancelled_scope.clone();
+            v1::CancelWaitResponse { cancelled: epoch.is_none(), epoch, scope }
         };
         release(ReleaseRequest) -> ReleaseResponse = |_, _| v1::ReleaseResponse { released: true };
         transfer(TransferRequest) -> TransferResponse

@@ -9,7 +9,7 @@ use epoch_proto::v1;
 
 use crate::escape::shell_word;
 use crate::exit::{CliError, CliResult};
-use crate::not_granted::Wanted;
+use crate::not_granted::{Wanted, WantedScopes};
 use crate::output::{remark, remark_if_unknown};
 
 /// An acquire of which several tries may have been sent.
@@ -55,7 +55,7 @@ impl SentAcquire<'_> {
         };
         settled.await.map_err(|error| match error.reason() {
             Some(Reason::WaitCancelled) => refusal.into(),
-            Some(Reason::EpochSuperseded) if self.wanted.scopes.len() > 1 => {
+            Some(Reason::EpochSuperseded) if matches!(self.wanted.scopes, WantedScopes::AllOf(_)) => {
                 remark("the scopes were granted, and one has ended since. The session may still hold the others: release them, or close it");
                 error.into()
             }
@@ -80,7 +80,7 @@ impl SentAcquire<'_> {
     }
 
     fn in_doubt(&self, last: &Error) -> CliError {
-        let scope = shell_word(&self.cancel.scope);
+        let cancel = cancel_command(&self.cancel);
         let id = self.cancel.request_id;
         CliError::unavailable(
             format!(
@@ -89,10 +89,22 @@ impl SentAcquire<'_> {
             ),
             format!(
                 "repeat it with --request-id {id} until it is granted. To give up, even after another \
-                 refusal, run `epochctl cancel-wait {scope} --request-id {id}`, or close the session"
+                 refusal, run `{cancel}`, or close the session"
             ),
         )
     }
+}
+
+/// The command line that sends `request`, without the secret session id.
+pub(super) fn cancel_command(request: &v1::CancelWaitRequest) -> String {
+    let scope = match request.scope.as_str() {
+        "" => "--any".to_owned(),
+        scope => shell_word(scope),
+    };
+    format!(
+        "epochctl cancel-wait {scope} --request-id {}",
+        request.request_id
+    )
 }
 
 fn may_yet_be_granted(error: &Error) -> bool {

@@ -14,6 +14,7 @@ const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 const USAGE: &str = "\
 epochctl run [OPTIONS] <SCOPE> -- <CMD>...
+       epochctl run [OPTIONS] --any <SCOPE>... -- <CMD>...
        epochctl run [OPTIONS] --resume <FILE> --step <NUMBER> -- <CMD>...";
 
 const DETAILS: &str = "\
@@ -21,6 +22,8 @@ Examples:
   epochctl run reports/note -- ./write-report      # fails at once if the scope is held
   epochctl run reports/note --wait -- ./write-report
   epochctl run reports/note --wait 5m --holder worker-3 --ttl 30s -- ./write-report
+  epochctl run --any sandboxes/{1..50} --wait -- ./agent      # EPOCH_SCOPE says which
+  epochctl run leader --wait forever --metadata 10.0.0.7:80 -- ./scheduler
 
 One grant for the steps of a pipeline:
   epochctl run deploy/prod --ttl 10m --detach grant -- ./plan
@@ -64,7 +67,7 @@ Exit codes:
 #[command(override_usage = USAGE, after_long_help = DETAILS)]
 pub(crate) struct RunArgs {
     /// The scope, such as reports/research-note.
-    #[arg(required_unless_present = "resume")]
+    #[arg(required_unless_present_any = ["resume", "any"], conflicts_with = "any")]
     pub(super) scope: Option<Scope>,
     #[command(flatten)]
     pub(super) flags: AcquireFlags,
@@ -88,7 +91,7 @@ pub(crate) struct RunArgs {
     /// once, under a new epoch that fences its predecessor. Anyone who knows the UUID can take the
     /// scope, and other users can see arguments: prefer the environment variable.
     #[arg(long, env = "EPOCHCTL_OPEN_ID", hide_env_values = true)]
-    #[arg(value_name = "UUID")]
+    #[arg(value_name = "UUID", conflicts_with = "any")]
     pub(super) open_id: Option<OpenId>,
     /// If the command succeeds, leave the scope held, and write the grant's handle to FILE for later
     /// steps. Needs --ttl, which is the longest pause between two steps.
@@ -97,7 +100,7 @@ pub(crate) struct RunArgs {
     /// Run the command under the grant whose handle is in FILE, and leave the scope held. If that
     /// grant is lost, the command is not started. Needs --step.
     #[arg(long, value_name = "FILE", conflicts_with_all = [
-        "scope", "wait", "lock_delay", "metadata", "signatures", "audience", "ttl",
+        "scope", "any", "wait", "lock_delay", "signatures", "audience", "ttl",
         "stall_limit", "open_id", "detach",
     ])]
     pub(super) resume: Option<PathBuf>,
@@ -106,7 +109,7 @@ pub(crate) struct RunArgs {
     #[arg(
         long,
         requires = "resume",
-        conflicts_with = "scope",
+        conflicts_with_all = ["scope", "any"],
         group = "attempted",
         value_name = "NUMBER"
     )]
@@ -115,7 +118,7 @@ pub(crate) struct RunArgs {
     #[arg(
         long,
         requires = "step",
-        conflicts_with = "scope",
+        conflicts_with_all = ["scope", "any"],
         value_name = "NUMBER"
     )]
     beside_from: Option<StepNumber>,
@@ -123,7 +126,7 @@ pub(crate) struct RunArgs {
     #[arg(
         long,
         requires = "beside_from",
-        conflicts_with = "scope",
+        conflicts_with_all = ["scope", "any"],
         value_delimiter = ',',
         value_name = "NUMBERS"
     )]
@@ -150,11 +153,15 @@ impl RunArgs {
                  of 0.3.0)",
             )
         })?;
-        Ok(Step::new(number)
+        let step = Step::new(number)
             .attempt(self.attempt.number())
             .beside_from(self.beside_from)
             .given_up(self.given_up.iter().copied())
-            .holder(self.holder.clone()))
+            .holder(self.holder.clone());
+        Ok(match &self.flags.metadata {
+            Some(metadata) => step.metadata(metadata),
+            None => step,
+        })
     }
 }
 
@@ -174,6 +181,7 @@ mod tests {
             ("--wait 10s jobs/7", "jobs/7", Some(10)),
             ("jobs/7 --wait 10s", "jobs/7", Some(10)),
             ("--wait=10s jobs/7", "jobs/7", Some(10)),
+            ("--wait forever jobs/7", "jobs/7", Some(u64::MAX)),
             ("--wait 10s 5s", "5s", Some(10)),
         ] {
             let args = parse(&format!("run {flags} -- cmd --wait jobs/7")).unwrap();
@@ -181,7 +189,7 @@ mod tests {
                 panic!("not run")
             };
             assert_eq!(run.scope, scope.parse().ok(), "{flags}");
-            assert_eq!(run.flags.wait, wait_s.map(Duration::from_secs), "{flags}");
+            assert_eq!(run.flags.wait.map(|wait| wait.as_secs()), wait_s, "{flags}");
             assert_eq!(run.command, ["cmd", "--wait", "jobs/7"], "{flags}");
             assert_eq!((run.ttl(), run.holder), (Duration::from_secs(10), None));
         }

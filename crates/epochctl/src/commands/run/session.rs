@@ -1,17 +1,18 @@
 //! The session in which `run` holds its scope.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use epoch_client::{Client, Error, Grant, OpenOptions, Session, v1};
-use epoch_core::Scope;
+use epoch_client::{
+    Acquire, Client, Error, Grant, NewSession, OpenOptions, PendingGrant, Session, Waitable, v1,
+};
+use epoch_core::{Holder, OpenId, Scope};
 use tokio::time::{sleep, timeout};
 
 use super::args::RunArgs;
 use super::errors::not_acquired;
-use crate::exit::CliResult;
+use crate::exit::{CliError, CliResult};
 use crate::holder;
-use crate::not_granted::Wanted;
+use crate::not_granted::{Wanted, WantedScopes};
 use crate::output::remark;
 
 /// How long releasing may take. After that, the session is left to expire.
@@ -20,117 +21,96 @@ pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often progress is reported while waiting for the scope. A stall limit is at least 1 s.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The session of `run`. With `--open-id`, the worker's next process may have taken the session over,
-/// or may do so later. So a session with an open id is never closed, but left to expire.
+/// The session of `run`.
 #[derive(Debug)]
 pub(super) struct RunSession<'a> {
     client: &'a Client,
     args: &'a RunArgs,
+    scopes: WantedScopes<'a>,
+    kind: SessionKind<'a>,
+}
+
+#[derive(Debug)]
+enum SessionKind<'a> {
+    /// This process's own session. If it lapses during the wait, the client queues again.
+    Own(Box<PendingGrant>),
+    OpenId(OpenIdSession<'a>),
+}
+
+/// The session of `--open-id`. The worker's next process may have taken it over, or may do so later.
+/// So it is never closed, but left to expire. Nor does its wait queue again after a lapse: a paused
+/// process would take the scope from its successor.
+#[derive(Debug)]
+struct OpenIdSession<'a> {
     scope: &'a Scope,
     session: Session,
     /// Whether this process may have queued a wait for the scope. If it has not, any queued wait of
     /// this session belongs to the worker's next process.
-    may_wait: AtomicBool,
+    may_wait: bool,
 }
 
 impl<'a> RunSession<'a> {
     pub(super) async fn open(
         client: &'a Client,
         args: &'a RunArgs,
-        scope: &'a Scope,
+        scopes: WantedScopes<'a>,
     ) -> CliResult<Self> {
-        let mut options = OpenOptions::new(args.ttl());
-        options.stall_limit = args.stall_limit;
         let holder = &match &args.holder {
             Some(given) => given.clone(),
             None => holder::for_caller(client, &holder::of_this_process())
                 .await
                 .map_err(not_acquired)?,
         };
-        let opened = match (args.open_id, args.attempt.given()) {
-            (None, None) => client.open_session_with(holder, options).await,
-            (None, Some(attempt)) => client.open_attempt(holder, options, attempt).await,
-            (Some(id), None) => client.resume_session(id, holder, options).await,
-            (Some(id), Some(attempt)) => client.resume_attempt(id, holder, options, attempt).await,
+        let opened = match (scopes, args.open_id) {
+            (WantedScopes::One(scope), Some(id)) => {
+                let opened = OpenIdSession::open(client, args, scope, id, holder).await;
+                opened.map(SessionKind::OpenId)
+            }
+            (WantedScopes::One(scope), None) => {
+                open_own(client.hold(scope, holder, open_options(args)), args).await
+            }
+            (WantedScopes::AnyOf(set), _) => {
+                open_own(client.hold_any(set, holder, open_options(args)), args).await
+            }
+            (WantedScopes::AllOf(_), _) => unreachable!("`run` holds one scope"),
         };
-        Ok(Self {
-            client,
-            args,
-            scope,
-            session: opened.map_err(not_acquired)?,
-            may_wait: AtomicBool::new(false),
-        })
+        match opened {
+            Ok(kind) => Ok(Self {
+                client,
+                args,
+                scopes,
+                kind,
+            }),
+            Err(error) => {
+                // An unanswered Open may have acquired the scope, and the client is undoing it.
+                drop(timeout(RELEASE_TIMEOUT, client.finish_closes()).await);
+                Err(explain(client, args, scopes, error).await)
+            }
+        }
     }
 
-    pub(super) async fn acquire(&self) -> CliResult<Grant> {
-        let acquiring = Box::pin(async {
-            if self.args.open_id.is_some() {
-                // The previous process may have left a wait for the scope.
-                self.cancel_waits().await?;
-            }
-            self.request().await
-        });
-        let progressing = async {
-            loop {
-                self.session.progress();
-                sleep(PROGRESS_INTERVAL).await;
-            }
-        };
-        let acquired = tokio::select! {
-            biased;
-            acquired = acquiring => acquired,
-            () = progressing => unreachable!("the loop never ends"),
-        };
-        let wanted = Wanted {
-            scopes: std::slice::from_ref(self.scope),
-            wait: self.args.flags.wait,
-            has_request_id: false,
+    pub(super) async fn acquire(&mut self) -> CliResult<Grant> {
+        let acquired = match &mut self.kind {
+            SessionKind::Own(pending) => pending.granted().await,
+            SessionKind::OpenId(resumed) => resumed.acquire(self.client, self.args).await,
         };
         match acquired {
             Ok(grant) => Ok(grant),
-            Err(error) => Err(Box::pin(wanted.explain(self.client, not_acquired(error))).await),
+            Err(error) => Err(explain(self.client, self.args, self.scopes, error).await),
         }
-    }
-
-    async fn request(&self) -> Result<Grant, Error> {
-        let flags = &self.args.flags;
-        let mut request = self
-            .session
-            .request(self.scope)
-            .audience(&flags.audience)
-            .metadata(flags.metadata.as_str())
-            .signatures(flags.signed.signatures);
-        if let Some(wait) = flags.wait {
-            request = request.wait(wait);
-        }
-        if let Some(lock_delay) = flags.lock_delay {
-            request = request.lock_delay(lock_delay);
-        }
-        if self.args.open_id.is_some() {
-            // Supersede the previous process's grant, if there is one.
-            request = request.reissue();
-        }
-        self.may_wait.store(true, Ordering::Relaxed);
-        let result = request.send().await;
-        let is_unknown = result.as_ref().is_err_and(Error::outcome_unknown);
-        self.may_wait.store(is_unknown, Ordering::Relaxed);
-        result
     }
 
     /// Releases the scope, or cancels the wait for it.
     pub(super) async fn release(&self, grant: Option<&Grant>) {
-        if self.session.loss().is_some() {
-            return;
-        }
         let releasing = Box::pin(async {
-            match (self.args.open_id, grant) {
-                (None, _) => self.session.close().await.map(drop),
-                (Some(_), None) if self.may_wait.load(Ordering::Relaxed) => {
-                    self.cancel_waits().await
+            match (&self.kind, grant) {
+                (SessionKind::OpenId(resumed), _) => resumed.release(self.client, grant).await,
+                (SessionKind::Own(pending), _) if pending.session().loss().is_none() => {
+                    pending.session().close().await.map(drop)
                 }
-                (Some(_), None) => Ok(()),
-                (Some(_), Some(grant)) if grant.is_lost() => Ok(()),
-                (Some(_), Some(grant)) => grant.release().await.map(drop),
+                // The session has lapsed during the wait, and may have been granted the scope.
+                (SessionKind::Own(_), None) => self.client.finish_closes().await,
+                (SessionKind::Own(_), Some(_)) => Ok(()),
             }
         });
         match timeout(RELEASE_TIMEOUT, releasing).await {
@@ -144,8 +124,62 @@ impl<'a> RunSession<'a> {
             }
         }
     }
+}
 
-    async fn cancel_waits(&self) -> Result<(), Error> {
+impl<'a> OpenIdSession<'a> {
+    async fn open(
+        client: &Client,
+        args: &RunArgs,
+        scope: &'a Scope,
+        id: OpenId,
+        holder: &Holder,
+    ) -> Result<Self, Error> {
+        let options = open_options(args);
+        let session = match args.attempt.given() {
+            None => client.resume_session(id, holder, options).await?,
+            Some(attempt) => client.resume_attempt(id, holder, options, attempt).await?,
+        };
+        Ok(Self {
+            scope,
+            session,
+            may_wait: false,
+        })
+    }
+
+    async fn acquire(&mut self, client: &Client, args: &RunArgs) -> Result<Grant, Error> {
+        let session = self.session.clone();
+        let acquiring = Box::pin(async {
+            // The previous process may have left a wait for the scope, or a grant to supersede.
+            self.cancel_waits(client).await?;
+            let request = with_flags(self.session.request(self.scope), args).reissue();
+            self.may_wait = true;
+            let result = request.send().await;
+            self.may_wait = result.as_ref().is_err_and(Error::outcome_unknown);
+            result
+        });
+        let progressing = async {
+            loop {
+                session.progress();
+                sleep(PROGRESS_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            acquired = acquiring => acquired,
+            () = progressing => unreachable!("the loop never ends"),
+        }
+    }
+
+    async fn release(&self, client: &Client, grant: Option<&Grant>) -> Result<(), Error> {
+        match grant {
+            _ if self.session.loss().is_some() => Ok(()),
+            None if self.may_wait => self.cancel_waits(client).await,
+            Some(grant) if !grant.is_lost() => grant.release().await.map(drop),
+            None | Some(_) => Ok(()),
+        }
+    }
+
+    async fn cancel_waits(&self, client: &Client) -> Result<(), Error> {
         let mut waits = self.session.waits().await?;
         waits.retain(|wait| wait.scope == *self.scope);
         for wait in waits {
@@ -154,8 +188,49 @@ impl<'a> RunSession<'a> {
                 session_id: self.session.id().to_string(),
                 request_id: wait.request_id.get(),
             };
-            self.client.give_up_wait(request).await?;
+            client.give_up_wait(request).await?;
         }
         Ok(())
     }
+}
+
+async fn open_own<Of: Waitable>(
+    request: Acquire<Of, NewSession>,
+    args: &RunArgs,
+) -> Result<SessionKind<'static>, Error> {
+    let mut request = with_flags(request, args);
+    if let Some(attempt) = args.attempt.given() {
+        request = request.attempt(attempt);
+    }
+    Ok(SessionKind::Own(Box::new(request.open().await?)))
+}
+
+fn open_options(args: &RunArgs) -> OpenOptions {
+    let mut options = OpenOptions::new(args.ttl());
+    options.stall_limit = args.stall_limit;
+    options
+}
+
+fn with_flags<Of: Waitable, In>(request: Acquire<Of, In>, args: &RunArgs) -> Acquire<Of, In> {
+    let flags = &args.flags;
+    request
+        .audience(&flags.audience)
+        .metadata(flags.metadata.as_deref().unwrap_or_default())
+        .signatures(flags.signed.signatures)
+        .wait(flags.wait.unwrap_or_default())
+        .lock_delay(flags.lock_delay.unwrap_or_default())
+}
+
+async fn explain(
+    client: &Client,
+    args: &RunArgs,
+    scopes: WantedScopes<'_>,
+    error: Error,
+) -> CliError {
+    let wanted = Wanted {
+        scopes,
+        wait: args.flags.wait,
+        has_request_id: false,
+    };
+    Box::pin(wanted.explain(client, not_acquired(error))).await
 }

@@ -45,7 +45,10 @@ fn session_text(state: &v1::SessionState) -> String {
         parts.push(table(
             &state.waits,
             &[
-                ("WAITS FOR", &|wait| wait.scope.clone()),
+                ("WAITS FOR", &|wait| match wait.any_of {
+                    Some(count @ 2..) => format!("one of {} and {} more", wait.scope, count - 1),
+                    _ => wait.scope.clone(),
+                }),
                 ("REQUEST ID", &|wait| wait.request_id.to_string()),
                 ("AHEAD", &|wait| wait.ahead.to_string()),
             ],
