@@ -4,16 +4,19 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Endpoint, OpenOptions, Options, Tls, Token};
+use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Endpoint, Options, Tls, Token};
 use epoch_core::{Epoch, Holder, Pins, error_chain, trimmed};
 use futures::FutureExt as _;
 use pyo3::prelude::*;
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
 
+use crate::acquire::{GrantArguments, LeaseRequest};
 use crate::certificate::NativeCertificate;
 use crate::cluster::SharedNativeClient;
 use crate::error::ErrorDetail;
 use crate::holder::HolderName;
-use crate::lease::{LeaseRequest, NativeLease, Tickets};
+use crate::lease::{NativeLease, Tickets};
 use crate::per_process::PerProcess;
 use crate::runtime::{NativeRuntime, Ticket};
 use crate::steps::StepArguments;
@@ -95,7 +98,7 @@ impl ConnectArguments {
     }
 }
 
-fn duration(seconds: f64) -> Result<Duration, ErrorDetail> {
+pub(crate) fn duration(seconds: f64) -> Result<Duration, ErrorDetail> {
     Duration::try_from_secs_f64(seconds).map_err(ErrorDetail::usage)
 }
 
@@ -119,35 +122,28 @@ impl NativeClient {
             mailbox: Arc::clone(&running.mailbox),
             runtime: running.runtime.handle().clone(),
             trust: Mutex::new(ClientTrust::new(settings.pins()?)),
+            watches: CancellationToken::new(),
         }))))
     }
 
-    /// Starts acquiring a grant for `lease`, and answers each of the tickets exactly once.
+    /// Starts acquiring a grant for each lease, all or none, and answers each of the tickets exactly
+    /// once. Each lease comes with its scope.
     fn hold(
         &self,
-        lease: &NativeLease,
+        leases: Vec<(Py<NativeLease>, String, Tickets)>,
         arguments: GrantArguments,
-        tickets: Tickets,
     ) -> Result<(), ErrorDetail> {
-        let attempt = match (&arguments.task, arguments.attempt) {
-            (Some(task), Some(number)) => Some(attempt::parse(task, number)?),
-            (None, None) => None,
-            _ => return Err(ErrorDetail::usage("give both task and attempt, or neither")),
-        };
-        let client = Arc::clone(self.0.get()?);
-        let mut open = OpenOptions::new(duration(arguments.ttl)?);
-        open.stall_limit = arguments.stall_limit.map(duration).transpose()?;
-        let request = LeaseRequest {
-            scope: arguments.scope.parse().map_err(ErrorDetail::usage)?,
-            open,
-            attempt,
-            wait: duration(arguments.wait)?,
-            lock_delay: duration(arguments.lock_delay)?,
-            metadata: arguments.metadata,
-            audience: arguments.audience,
-            signatures: arguments.signatures,
-        };
-        lease.acquire(client, request, tickets)
+        let scopes: Vec<_> = leases.iter().map(|(_, scope, _)| scope.as_str()).collect();
+        let request = LeaseRequest::parse(arguments, &scopes)?;
+        let leases = leases
+            .iter()
+            .map(|(lease, _, tickets)| (lease.get(), *tickets));
+        lease::acquire(Arc::clone(self.0.get()?), request, leases)
+    }
+
+    fn close_watches(&self) -> Result<(), ErrorDetail> {
+        self.0.get()?.watches.cancel();
+        Ok(())
     }
 
     /// Releases a detached grant. The ticket's answer is empty if its session did not exist.
@@ -285,17 +281,18 @@ impl NativeClient {
     }
 }
 
-/// The attributes of `epochd._arguments.GrantArguments`; durations in seconds.
-#[derive(FromPyObject)]
-struct GrantArguments {
-    scope: String,
-    ttl: f64,
-    wait: f64,
-    stall_limit: Option<f64>,
-    lock_delay: f64,
-    metadata: String,
-    audience: Vec<String>,
-    signatures: u32,
-    task: Option<String>,
-    attempt: Option<i128>,
+impl NativeClient {
+    /// Answers the ticket with the result of `call`.
+    pub(crate) fn answer_with_json(
+        &self,
+        ticket: Ticket,
+        call: impl Future<Output = Result<Value, ErrorDetail>> + Send + 'static,
+    ) -> Result<(), ErrorDetail> {
+        let shared = self.0.get()?;
+        let mailbox = Arc::clone(&shared.mailbox);
+        shared.runtime.spawn(async move {
+            mailbox.post(ticket, call.await.map(|answer| answer.to_string()));
+        });
+        Ok(())
+    }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use epoch_core::Reason;
 use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
 
 use crate::error::ErrorDetail;
 use crate::holder::HolderName;
@@ -19,6 +20,8 @@ pub(crate) struct SharedNativeClient {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) runtime: Handle,
     pub(crate) trust: Mutex<ClientTrust>,
+    /// Cancelling this closes all watches of the client.
+    pub(crate) watches: CancellationToken,
 }
 
 impl SharedNativeClient {

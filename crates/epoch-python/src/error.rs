@@ -19,7 +19,7 @@ create_exception!(
 );
 
 /// An error as JSON, which `epochd._errors.from_json` turns into an exception.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ErrorDetail(Value);
 
 impl ErrorDetail {
@@ -112,7 +112,10 @@ impl From<Error> for ErrorDetail {
             }
             _ => error.next_step(),
         };
-        let detail = Self::new(kind, reason, &error.to_string(), next_step);
+        let mut detail = Self::new(kind, reason, &error.to_string(), next_step);
+        if let Some(holder) = error.holder() {
+            detail = detail.with("holder", holder.as_str());
+        }
         match error.replaced_by() {
             Some(number) => detail.with("replaced_by", number.get()),
             None => detail,

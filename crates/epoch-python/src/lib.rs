@@ -13,10 +13,11 @@
 //! | --- | --- |
 //! | Threads and forks | `runtime.rs` has the threads, and the mailbox for their results. `per_process.rs` keeps a forked child from its parent's values, and `sync.rs` has the locks. |
 //! | The client | `client.rs` wraps `epoch-client`. `cluster.rs` has its connection, `trust.rs` the cluster's keys, and `holder.rs` the holder's name. |
-//! | A grant | `lease.rs`, from the acquire to the close. `attempt.rs` parses its task and attempt, and `steps.rs` resumes a detached grant. |
+//! | A grant | `lease.rs`, from the acquire to the close. `acquire.rs` has what it asks for, `attempt.rs` parses its task and attempt, and `steps.rs` resumes a detached grant. |
 //! | Guards | `certificate.rs` decides for the SQLite guard. `objects.rs` guards buckets and folders, and `transfer.rs` streams their content. |
 //! | A user's own resource | `verifier.rs` follows the trust bundles and verifies. `certificate.rs` applies the fencing rule. |
 //! | Records | `records.rs` |
+//! | Who holds what | `scopes.rs` gets and lists, and `watch.rs` watches and follows. |
 //! | Errors | `error.rs` |
 //!
 //! # The Python package
@@ -33,6 +34,7 @@
 //! | Guarded writes | One write (`_write.py`) on any database (`_guard.py`), on PostgreSQL (`_guard_postgres.py`) and on SQLite (`_guard_sqlite.py`, set up by `sqlite.py`). A write of one statement (`_guard_execute.py`, `_one_statement.py`). Admitted transactions (`_transactions.py`), waits for them (`_fence_wait.py`), their outcomes (`_commits.py`), intent ids (`_intents.py`), verifying in this process (`_verify.py`), and the delivery of trust bundles to PostgreSQL (`_courier.py`). |
 //! | Database drivers | One file each, such as `_drivers/psycopg.py`. `_drivers/base.py` is their interface, and `_drivers/__init__.py` picks one, by the names of a connection's classes (`_kinds.py`). |
 //! | A user's own resource | The verifier and the fencing rule (`_verifier.py`). |
+//! | Who holds what | Getting and listing scopes (`_scopes.py`), and watching and following them (`_watch.py`). |
 //! | Records | Reading, listing and writing them (`_records.py`). |
 //! | Objects | A bucket or folder (`_objects/store.py`), a holder's objects (`_objects/granted.py`), and their content (`_objects/transfer.py`). |
 //! | Gateways | HTTP (`_gateway/http.py`, `_gateway/http_clients.py`), MCP (`_gateway/mcp.py`, `_gateway/tools.py`), and one file for each agent framework, such as `_gateway/langchain.py`. `_gateway_calls.py` is what a block remembers of its calls. |
@@ -40,13 +42,14 @@
 //! | Temporal's activities | The plugin (`temporal/__init__.py`), an activity's attempt and its report (`temporal/_activity.py`), its number (`temporal/_attempts.py`), its deadline (`temporal/_limit.py`), and whether the server waits for it (`temporal/_server.py`). |
 //! | Temporal's workflows | The block in workflow code (`temporal/_workflow.py`), its activities (`temporal/_grant_activities.py`), the steps under it (`temporal/_steps.py`), and what they exchange (`temporal/_wire.py`). |
 //! | LangGraph | The checkpointers (`langgraph.py`, `_checkpoints.py`). |
-//! | Waiting | Results from the native part (`_calls.py`, `_reply.py`); methods that block or are awaited (`_blocking.py`); threads and gevent (`_threads.py`). |
+//! | Waiting | Results from the native part (`_calls.py`, `_reply.py`), some of them JSON (`_answers.py`); methods that block or are awaited (`_blocking.py`); threads and gevent (`_threads.py`). |
 //! | Errors | Exceptions for reasons (`_errors.py`), and the list of other libraries' private parts, with its checks (`_private_parts.py`). |
 //! | Users' tests | The test cluster and its faults (`testing/_cluster.py`), and a guarded database (`testing/_database.py`). |
 
 // A test binary has no interpreter to link with: the tests are in Python.
 #![cfg(not(test))]
 
+mod acquire;
 mod attempt;
 mod certificate;
 mod client;
@@ -58,11 +61,13 @@ mod objects;
 mod per_process;
 mod records;
 mod runtime;
+mod scopes;
 mod steps;
 mod sync;
 mod transfer;
 mod trust;
 mod verifier;
+mod watch;
 
 use std::collections::BTreeMap;
 
@@ -118,6 +123,7 @@ fn quoted_schema(name: &str) -> Result<String, ErrorDetail> {
 
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<acquire::NativeScopeSet>()?;
     module.add_class::<certificate::NativeCertificate>()?;
     module.add_class::<client::NativeClient>()?;
     module.add_class::<lease::NativeLease>()?;
@@ -126,6 +132,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<runtime::Tripwire>()?;
     module.add_class::<transfer::ObjectTransfer>()?;
     module.add_class::<verifier::NativeVerifier>()?;
+    module.add_class::<watch::NativeWatch>()?;
     module.add_function(wrap_pyfunction!(verifier::check_verifier, module)?)?;
     module.add_function(wrap_pyfunction!(http_status, module)?)?;
     module.add_function(wrap_pyfunction!(parse_duration, module)?)?;
@@ -137,11 +144,14 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(check_intent, module)?)?;
     module.add_function(wrap_pyfunction!(check_prefix, module)?)?;
     module.add_function(wrap_pyfunction!(quoted_schema, module)?)?;
+    module.add_function(wrap_pyfunction!(scopes::get_scope, module)?)?;
+    module.add_function(wrap_pyfunction!(scopes::list_scopes, module)?)?;
     module.add_function(wrap_pyfunction!(records::get_record, module)?)?;
     module.add_function(wrap_pyfunction!(records::list_records, module)?)?;
     module.add_function(wrap_pyfunction!(records::write_record, module)?)?;
     module.add("Failed", module.py().get_type::<error::Failed>())?;
     module.add("CHUNK_BYTES", transfer::CHUNK_BYTES)?;
+    module.add("SCOPE_SET_MAX", epoch_core::SCOPE_SET_MAX)?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
 
     let statements: BTreeMap<_, _> = sqlite_format::STATEMENTS.iter().copied().collect();

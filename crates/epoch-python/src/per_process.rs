@@ -23,11 +23,16 @@ impl<T> PerProcess<T> {
     }
 
     pub(crate) fn get(&self) -> Result<&T, ErrorDetail> {
+        self.get_as("grant", "take a grant")
+    }
+
+    /// Like [`get`](Self::get), but the error names the value as `what`, and advises `remedy`.
+    pub(crate) fn get_as(&self, what: &str, remedy: &str) -> Result<&T, ErrorDetail> {
         let own = self.value.as_ref();
         own.filter(|_| self.process_id == process::id())
             .ok_or_else(|| {
                 ErrorDetail::usage(format!(
-                    "this grant belongs to process {} and does not survive fork; take a grant in \
+                    "this {what} belongs to process {} and does not survive fork; {remedy} in \
                      the child",
                     self.process_id
                 ))

@@ -1,12 +1,11 @@
 //! Reading and writing records. Each ticket is answered with JSON, in the form of the HTTP API.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_client::{RecordOptions, v1};
 use epoch_core::IntentId;
 use pyo3::prelude::*;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::client::NativeClient;
 use crate::error::ErrorDetail;
@@ -30,7 +29,7 @@ pub(crate) fn get_record(
     ticket: Ticket,
 ) -> Result<(), ErrorDetail> {
     let cluster = client.0.get()?.client.clone();
-    answer(client, ticket, async move {
+    client.answer_with_json(ticket, async move {
         Ok(json!(
             cluster.record_get(v1::GetRecordRequest { scope }).await?
         ))
@@ -48,7 +47,7 @@ pub(crate) fn list_records(
         prefix,
         ..v1::ListRecordsRequest::default()
     };
-    answer(client, ticket, async move {
+    client.answer_with_json(ticket, async move {
         Ok(json!(cluster.list_all(request).await?))
     })
 }
@@ -66,7 +65,7 @@ pub(crate) fn write_record(
         expected_revision: write.expected_revision,
         intent_id: intent_id.map_err(ErrorDetail::usage)?,
     };
-    answer(client, ticket, async move {
+    client.answer_with_json(ticket, async move {
         let Some(value) = write.value else {
             let done = grant.delete_record(options).await?;
             return Ok(json!({
@@ -81,17 +80,4 @@ pub(crate) fn write_record(
         };
         Ok(json!({"revision": done.revision, "replayed": done.replayed}))
     })
-}
-
-fn answer(
-    client: &NativeClient,
-    ticket: Ticket,
-    call: impl Future<Output = Result<Value, ErrorDetail>> + Send + 'static,
-) -> Result<(), ErrorDetail> {
-    let shared = client.0.get()?;
-    let mailbox = Arc::clone(&shared.mailbox);
-    shared.runtime.spawn(async move {
-        mailbox.post(ticket, call.await.map(|answer| answer.to_string()));
-    });
-    Ok(())
 }

@@ -27,6 +27,7 @@ pub(crate) struct StepArguments {
     beside_from: Option<u64>,
     given_up: Vec<u64>,
     holder: Option<String>,
+    metadata: Option<String>,
 }
 
 impl StepArguments {
@@ -35,11 +36,15 @@ impl StepArguments {
         let given_up: Result<Vec<_>, _> = self.given_up.iter().copied().map(step).collect();
         let attempt = self.attempt.map(AttemptNumber::new).transpose();
         let holder = self.holder.as_deref().map(Holder::parse).transpose();
-        Ok(Step::new(step(self.number)?)
+        let step = Step::new(step(self.number)?)
             .attempt(attempt.map_err(ErrorDetail::usage)?)
             .beside_from(self.beside_from.map(step).transpose()?)
             .given_up(given_up?)
-            .holder(holder.map_err(ErrorDetail::usage)?))
+            .holder(holder.map_err(ErrorDetail::usage)?);
+        Ok(match &self.metadata {
+            Some(metadata) => step.metadata(metadata.as_str()),
+            None => step,
+        })
     }
 }
 

@@ -86,6 +86,7 @@ def test_bad_arguments_of_connect(arguments: dict[str, Any], words: str) -> None
         ({"wait": True}, "not a duration"),
         ({"wait": -1}, "from 0 s"),
         ({"wait": 10**400}, "out of range"),
+        ({"wait": "25h"}, 'for no limit, give "forever"'),
         ({"signatures": 0}, "from 1 to 9"),
         ({"signatures": 4}, "signatures"),
         ({"metadata": "x" * 2000}, "metadata"),

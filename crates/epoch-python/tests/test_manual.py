@@ -110,3 +110,10 @@ def test_the_reference_has_the_real_signatures() -> None:
         real = str(inspect.Signature(parameters))[1:-1].replace("'", '"')
         start, is_cut, _ = listed.partition("...")
         assert (real[: len(start)] if is_cut else real) == start, f"{owner}.{name}"
+
+
+def test_the_pool_has_at_most_25_lines_about_epochd_and_no_timer() -> None:
+    source = (EXAMPLES / "pool.py").read_text(encoding="utf-8")
+    about_epochd = r"^(?!\s*#).*(\bepochd\b|\bclient\b|\b(task|lead|event)\.\w|\bevents\b)"
+    assert len(re.findall(about_epochd, source, re.MULTILINE)) <= 25
+    assert not re.search(r"sleep\(|http|urllib", source)

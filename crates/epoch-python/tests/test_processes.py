@@ -63,8 +63,9 @@ def test_a_forked_child_takes_its_own_grants_and_leaves_the_parents_alone(
 ) -> None:
     worker = workers.start("forks.py", scope)
     assert "does not survive fork; take a grant in the child" in worker.read_line()
-    lines = [worker.read_line() for _ in range(3)]
-    assert lines == ["held by the parent", "True", "child ended with 0"]
+    assert "does not survive fork; begin a watch in the child" in worker.read_line()
+    lines = [worker.read_line() for _ in range(4)]
+    assert lines == ["held by the parent", "True", "child ended with 0", "granted"]
     assert str(holder_of(scope)).endswith(f":{worker.process.pid}")
     worker.send_line()
     assert worker.wait() == (0, "")
@@ -91,6 +92,10 @@ def test_ctrl_c_ends_a_wait_and_leaves_nothing_behind(
         worker.process.send_signal(signal.SIGINT)
         assert worker.read_line() == "interrupted"
         assert waiting_for(scope) == 0
+        assert worker.read_line() == "watching"
+        worker.process.send_signal(signal.SIGINT)
+        assert worker.read_line() == "interrupted"
+    assert worker.read_line() == "released"
     assert holder_of(scope) is None
     worker.send_line()
     assert worker.wait() == (0, "")
@@ -108,7 +113,9 @@ def test_one_process_holds_many_grants(workers: Workers, scope: str) -> None:
     assert held_under(scope) == 0
 
 
-@pytest.mark.parametrize(("style", "count"), [("signals", 30), ("blocking", 40), ("asyncio", 40)])
+@pytest.mark.parametrize(
+    ("style", "count"), [("signals", 30), ("blocking", 40), ("asyncio", 40), ("all", 10)]
+)
 def test_ctrl_c_at_any_moment_leaves_the_scope_free_and_the_client_working(
     workers: Workers, scope: str, style: str, count: int
 ) -> None:

@@ -27,6 +27,7 @@ use tokio::process::Command;
 
 const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epoch-python");
 const UNATTENDED: &str = "tests/test_unattended.py";
+const POOL_FAULTS: &str = "tests/test_pool_faults.py";
 const GATEWAY: &str = "tests/gateway";
 const FIXTURE: &str = "tests/fixture";
 pub(crate) const JOBS: &str = "tests/jobs";
@@ -121,7 +122,15 @@ async fn the_package_passes_its_suite() -> Result<()> {
         .env("EPOCHD_TEST_POSTGRES_LOG", postgres.log())
         .env("DATABASE_URL", postgres.url("app", "python"));
     let mut suite = vec!["-m", "pytest", "-q", "-m", "not tls"];
-    for other_suite in [UNATTENDED, GATEWAY, FIXTURE, JOBS, MAINTENANCE, WORKFLOWS] {
+    for other_suite in [
+        UNATTENDED,
+        POOL_FAULTS,
+        GATEWAY,
+        FIXTURE,
+        JOBS,
+        MAINTENANCE,
+        WORKFLOWS,
+    ] {
         suite.extend(["--ignore", other_suite]);
     }
     python.run(&suite).await?;
@@ -328,5 +337,14 @@ mod slow {
     #[ignore = "needs tools (shell, python, node, postgres, pgbouncer, last-wheel): run scripts/test long"]
     async fn workers_go_on_unattended_after_failovers_restores_and_upgrades() -> Result<()> {
         run_unattended(UNATTENDED).await
+    }
+
+    /// `EPOCH_POOL_TASKS` sets the number of tasks.
+    #[tokio::test]
+    #[ignore = "needs tools (python, postgres): run scripts/test long"]
+    async fn a_pool_of_agents_and_its_watches_outlast_faults() -> Result<()> {
+        let mut python = Python::without_cluster()?;
+        python.command.env("EPOCHD_BIN", binary("epochd")?);
+        python.run(&["-m", "pytest", "-qs", POOL_FAULTS]).await
     }
 }

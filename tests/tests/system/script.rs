@@ -32,7 +32,7 @@ scripts! {
     usage,
     #[ignore = "needs tools (node, chromium): run scripts/test all"]
     browser,
-    #[ignore = "needs tools (cpython, node, postgres): run scripts/test all"]
+    #[ignore = "needs tools (cpython, python, node, postgres): run scripts/test all"]
     examples,
     #[ignore = "needs tools (nextest): run scripts/test all"]
     tiers,

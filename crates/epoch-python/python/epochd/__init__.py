@@ -18,6 +18,7 @@ from ._errors import (
     Denied,
     EpochForked,
     Error,
+    EventsMissed,
     FenceDamaged,
     GrantLost,
     HttpAnswer,
@@ -37,12 +38,14 @@ from ._fenced import fenced
 from ._gateway.http import Gateway
 from ._gateway.tools import fence_tools
 from ._grant import Grant, Lost
-from ._hold import Hold
+from ._hold import Hold, HoldAll
 from ._objects.granted import Objects
 from ._objects.store import Listing, ObjectContent, ObjectInfo, ObjectReader, ObjectStore, Swept
 from ._records import Record, RecordChange, RecordInfo
+from ._scopes import ScopeList, ScopeState
 from ._template import scope
 from ._verifier import Certificate, Verifier, admit
+from ._watch import Event, Follower, Holding, Watch
 from ._write import Admission, Executed
 
 __version__ = _native.VERSION
@@ -58,12 +61,17 @@ __all__ = [
     "Denied",
     "EpochForked",
     "Error",
+    "Event",
+    "EventsMissed",
     "Executed",
     "FenceDamaged",
+    "Follower",
     "Gateway",
     "Grant",
     "GrantLost",
     "Hold",
+    "HoldAll",
+    "Holding",
     "HttpAnswer",
     "IncarnationVoid",
     "IntentReused",
@@ -84,11 +92,14 @@ __all__ = [
     "Refused",
     "RevisionMismatch",
     "ScopeHeld",
+    "ScopeList",
+    "ScopeState",
     "Superseded",
     "Swept",
     "Unavailable",
     "UsageError",
     "Verifier",
+    "Watch",
     "admit",
     "attempt",
     "connect",

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from . import _native
+
 
 @dataclass(frozen=True)
 class PemFile:
@@ -48,16 +50,19 @@ class Step:
     beside_from: int | None
     given_up: list[int]
     holder: str | None
+    metadata: str | None
 
 
 @dataclass(frozen=True)
 class GrantArguments:
-    """The arguments of `Client.grant` or `Client.resume`. Durations are seconds."""
+    """The arguments of one grant, or of `Client.resume`. Durations are seconds."""
 
+    #: With `any_of`, this describes the set until one of its scopes is granted.
     scope: str
     audience: list[str]
     signatures: int
     ttl: float = 0
+    #: It is infinite for a wait without a limit.
     wait: float = 0
     stall_limit: float | None = None
     lock_delay: float = 0
@@ -65,6 +70,10 @@ class GrantArguments:
     proof: bool = False
     task: str | None = None
     attempt: int | None = None
+    #: The set of `Client.grant_any`, until one of its scopes is granted.
+    any_of: _native.ScopeSet | None = None
+    #: Whether the grant is from `Client.grant_all`, whose grants share a session in the cluster.
+    is_one_of_all: bool = False
     #: The handle of a grant to resume. The terms that it was acquired with then apply.
     handle: str | None = field(default=None, repr=False)
     #: The step that resumes `handle`.

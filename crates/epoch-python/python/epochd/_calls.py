@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import itertools
 import logging
 import os
@@ -111,15 +112,22 @@ def warn(message: str, *values: object) -> None:
             start_os_thread(log.warning, message, *values)
 
 
-def when_done(future: Future[str], callback: Callable[[], None]) -> None:
-    """Calls `callback` in the running event loop once `future` is done, if the loop is open."""
+def when_done(future: Future[str], callback: Callable[[], None]) -> Callable[[], None]:
+    """Calls `callback` in the running event loop once `future` is done, if the loop is open.
+
+    Returns a function that withdraws the callback from a `Reply`.
+    """
     loop = asyncio.get_running_loop()
 
-    def schedule(_: Future[str]) -> None:
+    def schedule(*_: object) -> None:
         with contextlib.suppress(RuntimeError):
             loop.call_soon_threadsafe(callback)
 
+    if isinstance(future, Reply):
+        future.then(schedule)
+        return functools.partial(future.forget, schedule)
     future.add_done_callback(schedule)
+    return lambda: None
 
 
 def awaitable(future: Future[str]) -> asyncio.Future[None]:
@@ -130,7 +138,9 @@ def awaitable(future: Future[str]) -> asyncio.Future[None]:
         if not done.done():
             done.set_result(None)
 
-    when_done(future, settle)
+    # A quiet watch's reply can outlast any number of waits that time out.
+    withdraw = when_done(future, settle)
+    done.add_done_callback(lambda _: withdraw())
     return done
 
 

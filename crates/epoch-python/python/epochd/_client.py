@@ -6,20 +6,26 @@ import functools
 import weakref
 from collections.abc import Iterable
 from contextvars import ContextVar
+from typing import TypeVar
 
 from . import _native, _settings
 from ._arguments import GrantArguments, Settings, Step
 from ._attempt import Attempt, attempt_of_grant, given_attempt
 from ._calls import awaitable, wait_for_all, wait_for_all_async
 from ._cluster import Cluster
+from ._commits import Commits
 from ._errors import UsageError, translated, upgrade_step
-from ._hold import Hold
+from ._hold import Hold, HoldAll
 from ._lease import Lease, require_named_barriers
 from ._lease_list import leases_of, release, release_async
 from ._records import ClientRecords
+from ._scopes import ClientScopes
 from ._session import RELEASE_SECONDS, undos_of
 from ._settings import Duration, Path, position, seconds, text
 from ._threads import is_in_workflow_sandbox, refuse_workflow_code
+from ._watch import ClientWatches
+
+Block = TypeVar("Block", Hold, HoldAll)
 
 #: The clients whose `with` blocks enclose the caller, the innermost last.
 _entered: ContextVar[tuple[Client, ...]] = ContextVar("epochd.clients", default=())
@@ -86,7 +92,7 @@ def connect(
     return client
 
 
-class Client(ClientRecords):
+class Client(ClientRecords, ClientScopes, ClientWatches):
     """A client of one cluster, for any number of threads and event loops. See `connect`."""
 
     def __init__(
@@ -116,11 +122,14 @@ class Client(ClientRecords):
         """Holds `scope` for a `with` or `async with` block, which gets the `Grant`.
 
         If another block holds the scope, in any process, this block queues for at most `wait` and
-        then raises `ScopeHeld`. With a `stall_limit`, the grant is kept only while `Grant.progress`
-        is called at least that often. If this worker dies, nobody can acquire the scope for
-        `lock_delay`. `metadata` is shown with the grant. Set `audience` and `signatures` if a guard
-        demands them of a certificate. With `proof`, the grant gets a key of its own, which signs
-        each call to a gateway.
+        then raises `ScopeHeld`. A `wait` of "forever" or `math.inf` has no limit, and outlasts any
+        outage of the cluster. If this process is paused past its `ttl` in a wait, it queues again.
+
+        With a `stall_limit`, the grant is kept only while `Grant.progress` is called at least that
+        often. If this worker dies, nobody can acquire the scope for `lock_delay`. `metadata` is
+        shown with the grant. Set `audience` and `signatures` if a guard demands them of a
+        certificate. With `proof`, the grant gets a key of its own, which signs each call to a
+        gateway.
 
         The block is entered only after a barrier has committed in each target of `barriers`, and of
         the client's: a connection, a SQLAlchemy engine, a pool of psycopg or asyncpg, an
@@ -152,18 +161,64 @@ class Client(ClientRecords):
         - When the transaction ends, the release starts in the background: at once with psycopg 3
           and SQLAlchemy, else within 50 ms. So give the next worker a `wait`.
         """
-        arguments = GrantArguments(
-            scope=_settings.scope(scope),
-            ttl=self._ttl if ttl is None else seconds("ttl", ttl, least=1),
-            wait=seconds("wait", wait),
-            stall_limit=None if stall_limit is None else seconds("stall_limit", stall_limit, 1),
-            lock_delay=seconds("lock_delay", lock_delay),
-            metadata=text("metadata", metadata),
-            audience=_settings.texts("audience", audience),
-            signatures=_settings.signatures(signatures),
-            proof=bool(proof),
-        )
-        return self._hold(arguments, given_attempt(task, attempt), barriers)
+        terms = self._terms(ttl, stall_limit, lock_delay, metadata, audience, signatures, proof)
+        arguments = terms(scope=_settings.scope(scope), wait=_settings.wait(wait))
+        return self._block(Hold, [arguments], given_attempt(task, attempt), barriers)
+
+    def grant_any(
+        self,
+        scopes: Iterable[str],
+        *,
+        wait: Duration = 0,
+        ttl: Duration | None = None,
+        stall_limit: Duration | None = None,
+        lock_delay: Duration = 0,
+        metadata: str = "",
+        audience: str | Iterable[str] = (),
+        signatures: int = 1,
+        proof: bool = False,
+        barriers: Iterable[object] | None = None,
+        task: str | None = None,
+        attempt: int | str | None = None,
+    ) -> Hold:
+        """Holds any one of 1 to 1,024 `scopes`. `Grant.scope` says which.
+
+        If all are taken, the block queues as in `grant`, whose options it has. A freed scope goes
+        to the longest waiter that wants it, whether alone or in a set. So five scopes let at most
+        five blocks run at once, each with its own epoch.
+        """
+        terms = self._terms(ttl, stall_limit, lock_delay, metadata, audience, signatures, proof)
+        any_of = _settings.scope_set(scopes)
+        arguments = terms(scope=any_of.title(), any_of=any_of, wait=_settings.wait(wait))
+        return self._block(Hold, [arguments], given_attempt(task, attempt), barriers)
+
+    def grant_all(
+        self,
+        scopes: Iterable[str],
+        *,
+        ttl: Duration | None = None,
+        stall_limit: Duration | None = None,
+        lock_delay: Duration = 0,
+        metadata: str = "",
+        audience: str | Iterable[str] = (),
+        signatures: int = 1,
+        proof: bool = False,
+        barriers: Iterable[object] | None = None,
+        task: str | None = None,
+        attempt: int | str | None = None,
+    ) -> HoldAll:
+        """Holds 1 to 64 `scopes`, all or none. The block gets their grants, in the same order.
+
+        It never waits: if a scope is taken, it raises `ScopeHeld`. It has the other options of
+        `grant`, and each grant raises the `barriers`. The loss of one grant ends the block as in
+        `grant`. No grant can be detached.
+
+        To write under several grants, begin `Grant.transaction` with one, and call `Grant.admit` of
+        the others inside it.
+        """
+        terms = self._terms(ttl, stall_limit, lock_delay, metadata, audience, signatures, proof)
+        grants = [terms(scope=scope, is_one_of_all=True) for scope in _settings.scope_list(scopes)]
+        return self._block(HoldAll, grants, given_attempt(task, attempt), barriers)
 
     def resume(
         self,
@@ -174,6 +229,7 @@ class Client(ClientRecords):
         beside_from: int | None = None,
         given_up: Iterable[int] = (),
         holder: str | None = None,
+        metadata: str | None = None,
         barriers: Iterable[object] | None = None,
         task: None = None,
     ) -> Hold:
@@ -190,7 +246,10 @@ class Client(ClientRecords):
         `barriers`, even if the step only reads.
 
         Steps from the position `beside_from` on may run side by side with this one, except for
-        those in `given_up`. They follow each other to new epochs. `holder` renames the holder.
+        those in `given_up`. They follow each other to new epochs.
+
+        A worker that takes the grant over gives its own `holder` and `metadata`. By default, both
+        stay as they are.
         """
         if step is None or task is not None:
             raise UsageError(
@@ -206,11 +265,12 @@ class Client(ClientRecords):
             beside_from=None if beside_from is None else position("beside_from", beside_from),
             given_up=[position("given_up", each) for each in given_up],
             holder=_settings.holder(holder),
+            metadata=None if metadata is None else text("metadata", metadata),
         )
         handle = _settings.handle(handle)
         with translated():
             arguments = GrantArguments(*_native.parse_handle(handle), handle=handle, step=placed)
-        return self._hold(arguments, None, barriers)
+        return self._block(Hold, [arguments], None, barriers)
 
     def release(self, handle: str) -> bool:
         """Releases a grant that `Grant.detach` has left held. Blocks that have resumed it lose it.
@@ -228,7 +288,7 @@ class Client(ClientRecords):
     def close(self) -> None:
         """Releases every scope of this client, as if its block had ended.
 
-        Blocks that still run lose their grant.
+        Blocks that still run lose their grant, and the client's watches end.
         """
         cluster = self._cluster
         release(self._close())
@@ -254,18 +314,47 @@ class Client(ClientRecords):
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
-    def _hold(self, arguments: GrantArguments, given: Attempt | None, barriers: object) -> Hold:
-        own = barrier_targets(barriers)
+    def _terms(
+        self,
+        ttl: Duration | None,
+        stall_limit: Duration | None,
+        lock_delay: Duration,
+        metadata: str,
+        audience: str | Iterable[str],
+        signatures: int,
+        proof: bool,
+    ) -> functools.partial[GrantArguments]:
+        """Validates the options that all ways to take a grant have."""
+        return functools.partial(
+            GrantArguments,
+            ttl=self._ttl if ttl is None else seconds("ttl", ttl, least=1),
+            stall_limit=None if stall_limit is None else seconds("stall_limit", stall_limit, 1),
+            lock_delay=seconds("lock_delay", lock_delay),
+            metadata=text("metadata", metadata),
+            audience=_settings.texts("audience", audience),
+            signatures=_settings.signatures(signatures),
+            proof=bool(proof),
+        )
+
+    def _block(
+        self,
+        kind: type[Block],
+        grants: list[GrantArguments],
+        given: Attempt | None,
+        barriers: object,
+    ) -> Block:
+        own: list[object] | None = barrier_targets(barriers)
         named = self._barriers if own is None else own
-        if arguments.step is not None:
+        if grants[0].step is not None:
             require_named_barriers(named)
 
-        def new_lease() -> Lease:
+        def new_leases() -> list[Lease]:
             attempt = attempt_of_grant(given, self._attempt)
-            return Lease(self._open_cluster(), arguments, attempt, barriers=named)
+            cluster, commits = self._open_cluster(), Commits()
+            return [Lease(cluster, it, attempt, barriers=named, commits=commits) for it in grants]
 
         targets = {id(target): target for target in (*(self._barriers or ()), *(own or ()))}
-        return Hold(new_lease, list(targets.values()))
+        return kind(new_leases, list(targets.values()))
 
     def _open_cluster(self) -> Cluster:
         refuse_workflow_code()
@@ -277,7 +366,10 @@ class Client(ClientRecords):
         cluster, self._cluster = self._cluster, None
         _connected.discard(self)
         _entered.set(tuple(client for client in _entered.get() if client is not self))
-        return [] if cluster is None else leases_of(cluster)
+        if cluster is None:
+            return []
+        cluster.close_watches()
+        return leases_of(cluster)
 
 
 def barrier_targets(barriers: object) -> list[object] | None:

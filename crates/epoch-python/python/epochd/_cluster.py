@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import os
 import socket
@@ -108,6 +109,11 @@ class Cluster:
         with translated():
             self.native.release(_settings.handle(handle), ticket)
         return released
+
+    def close_watches(self) -> None:
+        """Ends this process's watches. A forked child leaves its parent's alone."""
+        with contextlib.suppress(_native.Failed):
+            self._made[1].close_watches()
 
     def verify(self, certificate: str, now_ms: int) -> _native.Certificate:
         with translated():

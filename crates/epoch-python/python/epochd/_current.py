@@ -20,10 +20,15 @@ def current_grant(scope: str | None = None) -> Grant:
     """The grant of the innermost `grant()` block or `@fenced` function, or the one for `scope`.
 
     Tasks of asyncio and `asyncio.to_thread` inherit the grant. A plain thread or greenlet does not.
-    Without a grant, this raises `UsageError`.
+    Without a grant, this raises `UsageError`. In a block of `grant_all()`, give the `scope`.
     """
     for lease, grant in _current.get():
         if scope in (None, lease.arguments.scope) and not lease.state.is_abandoned:
+            if scope is None and lease.arguments.is_one_of_all:
+                raise UsageError(
+                    "the enclosing block of grant_all() may hold several grants; say which, as in "
+                    f"current_grant({lease.arguments.scope!r})"
+                )
             return grant() or Grant(lease)
     wanted = "grant" if scope is None else f"grant of {scope!r}"
     raise UsageError(

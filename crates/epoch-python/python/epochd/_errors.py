@@ -45,9 +45,24 @@ class Unavailable(Error):
 
 
 class ScopeHeld(Error):
-    """Another holder had the scope for the whole wait."""
+    """Another holder had the scope for the whole wait, or every scope of a set was taken."""
 
     retryable = True
+
+    @property
+    def holder(self) -> str | None:
+        """Who holds the scope.
+
+        It is None after a wait, for a set, in a lock delay, or if you may not read the scope.
+        """
+        return self.detail.get("holder")
+
+
+class EventsMissed(Error):
+    """The cluster no longer has a watch's next events: the reader was too slow, or it was restored.
+
+    List the scopes again, and watch after that list's cursor.
+    """
 
 
 class Denied(Error):
@@ -238,6 +253,7 @@ _BY_REASON: dict[str | None, type[Error]] = {
     "TOO_LARGE": UsageError,
     "UNAUTHENTICATED": Denied,
     "WAIT_EXPIRED": ScopeHeld,
+    "WATCH_COMPACTED": EventsMissed,
     "WRONG_CLUSTER": Unavailable,
     **dict.fromkeys(["GRANT_LIMIT", "QUEUE_FULL", "SESSION_LIMIT", "WAIT_LIMIT"], Unavailable),
     **dict.fromkeys(["CLOCK_UNTRUSTED", "OVERLOADED", "RATE_LIMITED", "RECORD_LIMIT"], Unavailable),

@@ -50,13 +50,15 @@ def unblocked(lease: Lease, identity: TransactionIdentity) -> Future[str]:
     An earlier transaction is one that a previous `with` block of this grant left open. Usually
     only the caller can end such a transaction, so a wait in the database would never end. But
     another thread of a pool may commit it, so the future fails only after the block's `wait`.
+    A `wait` without a limit would hide the deadlock, so it does not apply here.
     """
     message = (
         f"{lease.arguments.scope!r} is kept for a transaction that this thread or task admitted "
         "earlier on another connection to this database, and this call would wait for it; "
         "commit that transaction first, or use its connection and give no `barriers`"
     )
-    return _when_ended(lease, lease.earlier, identity, lease.arguments.wait, message)
+    wait = _IDLE_SECONDS_BESIDE if lease.arguments.wait == math.inf else lease.arguments.wait
+    return _when_ended(lease, lease.earlier, identity, wait, message)
 
 
 def unnested(lease: Lease, around: Transactions, identity: TransactionIdentity) -> Future[str]:

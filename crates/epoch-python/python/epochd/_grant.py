@@ -143,7 +143,11 @@ class Grant(GrantRecords):
 
         The next step must resume the grant within its `ttl`, and the last one passes the handle to
         `Client.release`. If this block raises, it releases the scope after all. A grant with a
-        `stall_limit` or a `proof` cannot be detached. The grant or its client must give `barriers`.
+        `stall_limit` or a `proof`, or from `grant_all`, cannot be detached. The grant or its client
+        must give `barriers`.
+
+        Pass the handle on after this block. A resume that comes earlier succeeds too, but this
+        block then raises `GrantLost`.
         """
         return self._lease.detach()
 

@@ -1,4 +1,4 @@
-"""`Hold`: the context manager that acquires a scope and releases it."""
+"""`Hold` and `HoldAll`: the context managers that acquire scopes and release them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ._gateway.ending import raise_ending
 from ._grant import Grant
 from ._lease import Lease
 from ._lease_list import held_leases, release, release_async, start
-from ._session import RELEASE_SECONDS, sessions_of
+from ._session import RELEASE_SECONDS, left_sessions
 from ._transactions import Transactions
 
 Method = TypeVar("Method", bound=Callable[..., Any])
@@ -37,7 +37,7 @@ class _Exit:
     def __init__(self, method: Callable[..., Any]) -> None:
         self._method = method
 
-    def __get__(self, hold: Hold | None, _: object = None) -> Callable[..., Any]:
+    def __get__(self, hold: _Block | None, _: object = None) -> Callable[..., Any]:
         if hold is None:
             return self._method
         bound = functools.partial(self._method, hold)
@@ -49,37 +49,34 @@ def _marks_statement(method: Method) -> Method:
     return cast(Method, _Exit(method))
 
 
-class Hold:
-    """The result of `Client.grant` or `Client.resume`, for `with` or `async with`.
+class _Block:
+    """A `with` or `async with` block that has one lease for each of its scopes."""
 
-    Ctrl-C ends the grant as the block's end does. Under an `ExitStack`, that can be delayed
-    until the `Grant` object is freed.
-    """
-
-    def __init__(self, new_lease: Callable[[], Lease], barriers: Sequence[object] = ()) -> None:
-        self._new_lease = new_lease
+    def __init__(
+        self, new_leases: Callable[[], list[Lease]], barriers: Sequence[object] = ()
+    ) -> None:
+        self._new_leases = new_leases
         self._barriers = barriers
-        self._lease: Lease | None = None
-        self._grant: Grant | None = None
+        self._leases: list[Lease] = []
+        self._grants: list[Grant] = []
         self._statement: Callable[[], object] = lambda: None
 
-    def __enter__(self) -> Grant:
-        lease = self._begin()
+    def _enter(self) -> list[Grant]:
+        leases = self._begin()
         try:
-            if lease.arguments.wait:
+            if leases[0].arguments.wait:
                 end_reads(self._barriers)
-            start(lease)
-            grant = self._take_grant(lease)
-            if barriers := self._missing_barriers(lease):
-                raise_barriers(grant, barriers)
-                lease.barriers.extend(barriers)
-            set_current(lease, grant)
-            return grant
+            start(leases)
+            for lease, grant in zip(leases, self._take_grants()):
+                if barriers := self._missing_barriers(lease):
+                    raise_barriers(grant, barriers)
+                    lease.barriers.extend(barriers)
+            return self._make_current()
         except BaseException as error:
-            release([self._leave()], RELEASE_SECONDS)
-            if attempt := _attempt_to_ask(lease):
+            release(self._leave(), RELEASE_SECONDS)
+            if attempt := _attempt_to_ask(leases):
                 attempt.ask()
-            _raise_replacement(lease, error)
+            _raise_replacement(leases[0], error)
             raise
 
     @_marks_statement
@@ -89,41 +86,43 @@ class Hold:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        lease = self._leave()
-        if lease.state.is_inherited:
+        leases = self._leave()
+        if leases[0].state.is_inherited:
             return
-        admitted = lease.transactions
-        loss = _end(lease, error)
-        wait_for_all([lease.state.released], _release_timeout(error))
-        if attempt := _attempt_to_ask(lease):
+        admitted = [lease.transactions for lease in leases]
+        losses = [_end(lease, error) for lease in leases]
+        wait_for_all([lease.state.released for lease in leases], _release_timeout(error))
+        if attempt := _attempt_to_ask(leases):
             attempt.ask()
-        _raise_explained_loss(lease, loss, error)
+        _raise_outcome(leases, losses, error)
         _raise_abort(admitted, error)
 
-    async def __aenter__(self) -> Grant:
-        lease = self._begin()
-        self._canceller = Canceller(lease)
+    async def _enter_async(self) -> list[Grant]:
+        leases = self._begin()
+        self._canceller = Canceller(leases)
         try:
-            if lease.arguments.wait:
+            if leases[0].arguments.wait:
                 await end_reads_async(self._barriers)
-            start(lease)
-            await awaitable(lease.state.granted)
-            grant = self._take_grant(lease)
-            if barriers := self._missing_barriers(lease):
-                await raise_barriers_async(grant, barriers)
-                lease.barriers.extend(barriers)
-            set_current(lease, grant)
+            start(leases)
+            for lease in leases:
+                await awaitable(lease.state.granted)
+            for lease, grant in zip(leases, self._take_grants()):
+                if barriers := self._missing_barriers(lease):
+                    await raise_barriers_async(grant, barriers)
+                    lease.barriers.extend(barriers)
+            grants = self._make_current()
             self._canceller.start()
-            return grant
+            return grants
         except GeneratorExit:
-            lease.end()
+            for lease in leases:
+                lease.end()
             raise
         except BaseException as error:
             self._canceller.stop(error)
-            await release_async([self._leave()], RELEASE_SECONDS)
-            if attempt := _attempt_to_ask(lease):
+            await release_async(self._leave(), RELEASE_SECONDS)
+            if attempt := _attempt_to_ask(leases):
                 await attempt.ask_async()
-            _raise_replacement(lease, error)
+            _raise_replacement(leases[0], error)
             raise
 
     @_marks_statement
@@ -134,44 +133,51 @@ class Hold:
         traceback: TracebackType | None,
     ) -> Coroutine[Any, Any, None]:
         # `async with` drops the bound method before it awaits the result, which would abandon the
-        # lease. So the lease is ended here, outside the coroutine.
-        lease = self._leave()
-        if lease.state.is_inherited:
+        # leases. So they are ended here, outside the coroutine.
+        leases = self._leave()
+        if leases[0].state.is_inherited:
             return _nothing()
         was_cancelled_by_loss = self._canceller.stop(error)
-        admitted = lease.transactions
-        loss = _end(lease, error)
+        admitted = [lease.transactions for lease in leases]
+        losses = [_end(lease, error) for lease in leases]
         if isinstance(error, GeneratorExit):
             # A coroutine that is being closed must not suspend.
             return _nothing()
 
         async def finish() -> None:
-            await wait_for_all_async([lease.state.released], _release_timeout(error))
-            if attempt := _attempt_to_ask(lease):
+            released = [lease.state.released for lease in leases]
+            await wait_for_all_async(released, _release_timeout(error))
+            if attempt := _attempt_to_ask(leases):
                 await attempt.ask_async()
-            _raise_explained_loss(lease, loss, None if was_cancelled_by_loss else error)
+            _raise_outcome(leases, losses, None if was_cancelled_by_loss else error)
             _raise_abort(admitted, error)
 
         return finish()
 
-    def _begin(self) -> Lease:
-        if self._lease is not None:
+    def _begin(self) -> list[Lease]:
+        if self._leases:
             raise UsageError("this grant() was entered before; call client.grant() for each block")
-        self._lease = self._new_lease()
-        # The tripwire is an object that releases the scope when it is freed. Store it on the bound
-        # exit method. Keep neither object in a local variable, because a traceback would keep that
-        # variable alive.
-        vars(self._statement() or self)["_tripwire"] = self._lease.tripwire()
-        return self._lease
+        self._leases = self._new_leases()
+        # A tripwire is an object that releases its scope when it is freed. Store the tripwires on
+        # the bound exit method. Keep neither in a local variable, because a traceback would keep
+        # that variable alive.
+        vars(self._statement() or self)["_tripwires"] = list(map(Lease.tripwire, self._leases))
+        return self._leases
 
-    def _take_grant(self, lease: Lease) -> Grant:
-        _require_granted(lease)
-        lease.enter()
-        self._grant = Grant(lease)
-        # Without a `with` statement, as in an ExitStack, the lease lasts as long as the `Hold` or
-        # the `Grant` is alive.
-        vars(self._grant)["_tripwire"] = vars(self).get("_tripwire")
-        return self._grant
+    def _take_grants(self) -> list[Grant]:
+        for lease in self._leases:
+            _require_granted(lease, self._leases)
+            lease.enter()
+            self._grants.append(Grant(lease))
+            # Without a `with` statement, as in an ExitStack, the leases last as long as the block
+            # or one of its grants is alive.
+            vars(self._grants[-1])["_tripwires"] = vars(self).get("_tripwires")
+        return self._grants
+
+    def _make_current(self) -> list[Grant]:
+        for lease, grant in zip(self._leases, self._grants):
+            set_current(lease, grant)
+        return self._grants.copy()
 
     def _missing_barriers(self, lease: Lease) -> list[object]:
         """Returns the barriers that have not committed under this grant yet.
@@ -181,13 +187,37 @@ class Hold:
         """
         return [new for new in self._barriers if all(new is not old for old in lease.barriers)]
 
-    def _leave(self) -> Lease:
-        assert self._lease is not None
-        unset_current(self._lease)
-        return self._lease
+    def _leave(self) -> list[Lease]:
+        for lease in self._leases:
+            unset_current(lease)
+        return self._leases
 
 
-def _require_granted(lease: Lease) -> None:
+class Hold(_Block):
+    """The result of `Client.grant`, `grant_any` or `resume`, for `with` or `async with`.
+
+    Ctrl-C ends the grant as the block's end does. Under an `ExitStack`, that can be delayed
+    until the `Grant` object is freed.
+    """
+
+    def __enter__(self) -> Grant:
+        return self._enter()[0]
+
+    async def __aenter__(self) -> Grant:
+        return (await self._enter_async())[0]
+
+
+class HoldAll(_Block):
+    """The result of `Client.grant_all`. It is like a `Hold`, but yields a list of grants."""
+
+    def __enter__(self) -> list[Grant]:
+        return self._enter()
+
+    async def __aenter__(self) -> list[Grant]:
+        return await self._enter_async()
+
+
+def _require_granted(lease: Lease, block: list[Lease]) -> None:
     """Waits for the scope, and raises if it was not granted."""
     try:
         lease.state.granted.result()
@@ -198,6 +228,8 @@ def _require_granted(lease: Lease) -> None:
         lease.attempt.replaced_by = refusal.replaced_by
         raise lease.attempt.replacement(refusal) from None
     except ScopeHeld as held:
+        if lease.arguments.is_one_of_all:
+            raise _explained_for_all(block, held) from None
         raise _explained(lease, held) from None
     except UsageError:
         if calls().is_exiting:
@@ -208,25 +240,41 @@ def _require_granted(lease: Lease) -> None:
 
 def _explained(lease: Lease, held: ScopeHeld) -> ScopeHeld:
     """Replaces the cluster's message, which cannot say why this process may keep the scope."""
-    scope = lease.arguments.scope
-    is_delayed = held.reason == "LOCK_DELAYED"
-    state = "is in its last holder's lock delay" if is_delayed else "has another holder"
+    wanted = lease.arguments
+    subject = repr(wanted.scope)
+    state = "has another holder" if held.holder is None else f"is held by {held.holder!r}"
     next_step = "try again later, or give more `wait`"
-    if any(other.is_kept_for(lease.cluster) for other in sessions_of(scope)):
+    if wanted.any_of is not None:
+        subject, state = f"each scope of the set ({wanted.scope})", "is taken"
+    elif _is_kept(lease):
         state = "is kept for an open transaction of another task or thread of this process"
         next_step = (
             "commit that first, or take the scope in the same task both times: "
             "asyncio.gather starts new tasks, and so does wait_for before Python 3.12"
         )
-    elif any(
-        step.is_step and lease.attempt and step.attempt is lease.attempt
+    elif lease.attempt and any(
+        step.is_step and step.attempt is lease.attempt
         for step in held_leases()
-        if step.arguments.scope == scope
+        if step.arguments.scope == wanted.scope
     ):
         state = "is held by the grant that this step has resumed"
         next_step = "use current_grant() instead of a new grant"
-    message = f"{scope!r} {state}, after a wait of {lease.arguments.wait:g} s; {next_step}"
+    elif held.reason == "LOCK_DELAYED":
+        state = "is in its last holder's lock delay"
+    message = f"{subject} {state}, after a wait of {wanted.wait:g} s; {next_step}"
     return ScopeHeld(message, held.detail)
+
+
+def _explained_for_all(leases: list[Lease], held: ScopeHeld) -> ScopeHeld:
+    """Keeps the cluster's message, which says which scope is taken, but not its advice to wait."""
+    next_step = "try again later"
+    if kept := next(filter(_is_kept, leases), None):
+        next_step = f"commit the open transaction for which {kept.arguments.scope!r} is kept"
+    return ScopeHeld(f"{held.detail['message']}; no scope was acquired; {next_step}", held.detail)
+
+
+def _is_kept(lease: Lease) -> bool:
+    return any(other.is_kept_for(lease.cluster) for other in left_sessions(lease.arguments))
 
 
 def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
@@ -244,15 +292,16 @@ def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
     return loss
 
 
-def _attempt_to_ask(lease: Lease) -> Attempt | None:
-    """If the grant was lost, returns its attempt. Otherwise returns None.
+def _attempt_to_ask(leases: list[Lease]) -> Attempt | None:
+    """If a grant was lost, returns its attempt. Otherwise returns None.
 
     The caller must ask the cluster whether a higher attempt has replaced that attempt. The worker
     alone cannot distinguish a replacement from an expiry. A step's loss names its cause already.
     """
-    if lease.is_step or not lease.state.was_granted:
-        return None
-    return None if lease.real_loss() is None else lease.attempt
+    for lease in leases:
+        if not lease.is_step and lease.state.was_granted and lease.real_loss() is not None:
+            return lease.attempt
+    return None
 
 
 def _raise_replacement(lease: Lease, error: BaseException | None) -> None:
@@ -275,6 +324,13 @@ def _raise_step_replacement(lease: Lease, error: BaseException | None) -> None:
         lease.attempt.replaced_by = cause.replaced_by
     if type(error) in (GrantLost, Superseded):
         raise replacement(cause.args[0], cause.detail, error) from error
+
+
+def _raise_outcome(
+    leases: list[Lease], losses: list[GrantLost | None], error: BaseException | None
+) -> None:
+    for lease, loss in zip(leases, losses):
+        _raise_explained_loss(lease, loss, error)
 
 
 def _raise_explained_loss(
@@ -305,9 +361,9 @@ def _raise_loss(lease: Lease, loss: GrantLost | None, error: BaseException | Non
         raise loss from error
 
 
-def _raise_abort(admitted: Transactions, error: BaseException | None) -> None:
+def _raise_abort(admitted: list[Transactions], error: BaseException | None) -> None:
     """Raises if an admitted transaction was aborted, since not every driver's commit raises."""
-    if error is None and admitted.any_failed():
+    if error is None and any(each.any_failed() for each in admitted):
         raise UsageError(ABORTED)
 
 

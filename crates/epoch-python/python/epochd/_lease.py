@@ -18,7 +18,6 @@ from ._cluster import Cluster
 from ._commits import Commits
 from ._errors import AttemptReplaced, GrantLost, UsageError, translated, upgrade_step
 from ._gateway_calls import BlockCalls
-from ._lease_claim import Claim
 from ._lease_job import JobWatch
 from ._lease_state import LeaseState, Phase
 from ._reply import Reply
@@ -30,7 +29,7 @@ from ._transactions import Transactions
 class Lease:
     """One `with` block's use of a session. The block's `Grant` works through this object.
 
-    The lease ends with `end`, or when the object that `tripwire` returned is freed. `_use`,
+    The lease ends with `end`, or when the object that `tripwire` returned is freed. `use`,
     `_leave` and the methods that they call run in the results thread.
     """
 
@@ -48,6 +47,7 @@ class Lease:
         attempt: Attempt | None,
         *,
         barriers: list[object] | None,
+        commits: Commits,
     ) -> None:
         refuse_eventlet()
         if attempt is not None:
@@ -70,20 +70,17 @@ class Lease:
         #: transactions that earlier blocks had admitted.
         self.earlier = Transactions()
         self.gateway_calls = BlockCalls()
-        self.commits = Commits()
+        #: The leases of one block share this.
+        self.commits = commits
         self.state = LeaseState()
         self._detaches = False
 
     def tripwire(self) -> _native.Tripwire:
         """Returns an object that ends this lease when it is freed.
 
-        Call this before `claim`, and store the result only in the object that owns the lease.
+        Call this before `start`, and store the result only in the object that owns the lease.
         """
         return self.state.arm(self._leave)
-
-    def claim(self) -> None:
-        """Begins to get the scope. The state's `granted` is settled with the outcome."""
-        calls().post(Claim(self.cluster, self.arguments, self.state, self._use).run)
 
     def enter(self) -> None:
         """Begins the block, once the scope is granted. Raises if the job's attempt is over."""
@@ -153,6 +150,12 @@ class Lease:
     def detach(self) -> str:
         """Returns the grant's handle, and makes a successful block leave the scope held."""
         self.check()
+        if self._session.arguments.is_one_of_all:
+            raise UsageError(
+                f"the grant of {self.arguments.scope!r} cannot be detached: grant_all() takes its "
+                "scopes in one session, and a handle stands for a whole session; take it with "
+                "grant()"
+            )
         with translated():
             handle = self._session.native.handle()
         require_named_barriers(self._named_barriers)
@@ -263,14 +266,22 @@ class Lease:
         if not self.state.is_inherited:
             calls().post(functools.partial(self._leave, asks_cluster=asks_cluster))
 
-    def _use(self, session: Session) -> None:
+    def use(self, session: Session) -> None:
+        """Takes the session that a `Claim` has found."""
         self._session = session
         self.job = JobWatch(self.attempt, session, self.state)
         self.earlier = session.transactions.copy()
         self.state.phase = Phase.USING
-        session.granted.then(lambda: self.state.granted.settle(session.granted.exception() or ""))
+        session.granted.then(self._take_answer)
         session.lost.then(self.state.announce_loss)
         self.job.start()
+
+    def _take_answer(self) -> None:
+        error = self._session.granted.exception()
+        if error is None and self.arguments.any_of is not None:
+            scope = self._session.arguments.scope
+            self.arguments = dataclasses.replace(self.arguments, scope=scope, any_of=None)
+        self.state.granted.settle(error or "")
 
     def _leave(self, *, asks_cluster: bool = False) -> None:
         if self.state.has_left:

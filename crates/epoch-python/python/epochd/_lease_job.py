@@ -25,8 +25,11 @@ class JobWatch:
         self._attempt = attempt
         self._session = session
         self._state = state
-        self._scope = session.arguments.scope
         self._loss: GrantLost | None = None
+
+    @property
+    def _scope(self) -> str:
+        return self._session.arguments.scope
 
     def start(self) -> None:
         """Begins to poll the attempt's limit, which also bounds the wait for the scope."""

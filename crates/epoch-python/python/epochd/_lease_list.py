@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import functools
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
-from ._calls import wait_for_all, wait_for_all_async
+from ._calls import calls, wait_for_all, wait_for_all_async
 from ._cluster import Cluster
 from ._lease import Lease
+from ._lease_claim import Claim
 from ._reply import Reply
 
 #: The leases that have started, and whose scope has not yet been released or kept for an open
@@ -16,11 +17,13 @@ from ._reply import Reply
 _started: set[Lease] = set()
 
 
-def start(lease: Lease) -> None:
-    # Arrange the removal first, so that Ctrl-C cannot leave the lease listed forever.
-    lease.state.released.then(functools.partial(_started.discard, lease))
-    _started.add(lease)
-    lease.claim()
+def start(leases: Sequence[Lease]) -> None:
+    """Begins to get a block's scopes. Each lease's `granted` is settled with the outcome."""
+    for lease in leases:
+        # Arrange the removal first, so that Ctrl-C cannot leave the lease listed forever.
+        lease.state.released.then(functools.partial(_started.discard, lease))
+        _started.add(lease)
+    calls().post(Claim(leases).run)
 
 
 def held_leases() -> list[Lease]:

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import base64
 import functools
-import json
 import math
-from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import datetime
 from typing import Any
 
 from . import _native, _settings
+from ._answers import json_answer, time_of
 from ._arguments import RecordWrite
-from ._blocking import awaited, blocking, result
-from ._calls import calls
+from ._blocking import awaited, blocking
 from ._cluster import Cluster
-from ._errors import Error, GrantLost, Refused, UsageError, translated
+from ._errors import Error, GrantLost, Refused, UsageError
 from ._intents import require_stable
 from ._lease import Lease
 from ._settings import Duration
@@ -89,7 +87,7 @@ class ClientRecords:
         """All records whose scopes begin with `prefix`, in byte order and without their values."""
         prefix = _settings.text("prefix", prefix)
         native = self._open_cluster().native
-        answer = await _call(functools.partial(_native.list_records, native, prefix))
+        answer = await json_answer(functools.partial(_native.list_records, native, prefix))
         return [_info(record) for record in answer["records"]]
 
     get_record, aget_record = blocking(_get_record), awaited(_get_record)
@@ -137,7 +135,7 @@ class GrantRecords:
 
 
 async def _read(cluster: Cluster, scope: str) -> Record:
-    answer = await _call(functools.partial(_native.get_record, cluster.native, scope))
+    answer = await json_answer(functools.partial(_native.get_record, cluster.native, scope))
     value = base64.urlsafe_b64decode(answer["value"] + "==") if "value" in answer else None
     return Record(value, answer["revision"], answer.get("epoch"), _expiry(answer))
 
@@ -153,7 +151,7 @@ async def _write(lease: Lease, write: RecordWrite) -> RecordChange:
     require_stable(lease, write.intent)
     start = functools.partial(_native.write_record, lease.cluster.native, lease.native, write)
     try:
-        return RecordChange(**await _call(start))
+        return RecordChange(**await json_answer(start))
     except Error as error:
         if isinstance(error, Refused):
             error.intent = write.intent
@@ -178,34 +176,17 @@ def _require_valid(write: RecordWrite) -> None:
         _settings.whole("expected_revision", write.expected_revision, 0, 2**53 - 1)
 
 
-async def _call(start: Callable[[int], None]) -> Any:
-    ticket, answer = calls().expect()
-    try:
-        with translated():
-            start(ticket)
-    except Error:
-        # The native call did not start, so settle its ticket here, or the ticket's reply would
-        # leak.
-        calls().runtime.post(ticket, 0)
-        raise
-    return json.loads(await result(answer))
-
-
 def _info(listed: dict[str, Any]) -> RecordInfo:
     return RecordInfo(
         scope=listed["scope"],
         revision=listed["revision"],
         epoch=listed["epoch"],
         size=listed["size"],
-        written=_time(listed["written_ms"]),
+        written=time_of(listed["written_ms"]),
         expires=_expiry(listed),
         principal=listed.get("principal"),
     )
 
 
 def _expiry(record: dict[str, Any]) -> datetime | None:
-    return _time(record["expires_ms"]) if "expires_ms" in record else None
-
-
-def _time(ms: int) -> datetime:
-    return datetime.fromtimestamp(ms / 1000, timezone.utc)
+    return time_of(record["expires_ms"]) if "expires_ms" in record else None

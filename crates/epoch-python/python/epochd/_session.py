@@ -6,11 +6,13 @@ The grant stays held after its `with` block ends, for as long as an admitted tra
 from __future__ import annotations
 
 import atexit
+import dataclasses
 import functools
 import os
 import sys
 import time
 import weakref
+from collections.abc import Sequence
 from typing import Callable
 
 from . import _native
@@ -36,17 +38,23 @@ _HURRY_MS = (0, 1, 2, 4, 8, 16)
 #: forgotten.
 _KEPT_WARNING_SECONDS = 60
 
-#: The sessions of this process that are not closed yet, by scope.
-_open: dict[str, set[Session]] = {}
+#: The sessions of this process that are not closed yet.
+_open: set[Session] = set()
+#: Those of `_open` whose block has ended, by scope. A new block looks only at these, so its cost
+#: does not grow with the number of waiters. An abandoned wait for a set is under `_ANY_SCOPE`.
+_left: dict[str, set[Session]] = {}
+_ANY_SCOPE = ""
 
 
 class Session:
     """Owns a native lease. A session is in use by a block, kept for a transaction, or ended.
 
-    Only the results thread creates a session, or calls `resume`, `leave`, `review` and `end`.
+    Only the results thread calls `open_sessions`, or `resume`, `leave`, `review` and `end`.
     """
 
-    def __init__(self, cluster: Cluster, arguments: GrantArguments, caller: Caller) -> None:
+    def __init__(
+        self, cluster: Cluster, arguments: GrantArguments, caller: Caller, secret: bytes | None
+    ) -> None:
         self.cluster = cluster
         self.arguments = arguments
         #: The thread, greenlet or task that may resume the session while it is kept.
@@ -68,8 +76,12 @@ class Session:
         #: reveals it.
         self.is_unaware = False
         self._loss_at_end: GrantLost | None = None
-        self.native = _native.Lease(os.urandom(32) if arguments.proof else None)
-        granted, self.granted = calls().expect()
+        #: The session's key in `_left`, once it is listed there.
+        self._left_as: str | None = None
+        self.native = _native.Lease(secret)
+        granted, answer = calls().expect()
+        self.granted = Reply()
+        answer.then(functools.partial(self._take_answer, answer))
         lost, notice = calls().expect()
         self.lost = Reply()
         notice.then(self._pass_notice_on)
@@ -80,16 +92,13 @@ class Session:
         self.gone = Reply()
         # Keep this native client, because `cluster.native` changes when a test cluster starts.
         self._client = cluster.native
-        with translated():
-            if arguments.handle is None or arguments.step is None:
-                self._client.hold(self.native, arguments, (granted, lost, closed))
-            else:
-                self._client.resume(
-                    self.native, arguments.handle, arguments.step, (granted, lost, closed)
-                )
         self.endpoints = cluster.endpoints
-        _open.setdefault(arguments.scope, set()).add(self)
-        self.closed.then(self._follow_close)
+        self.tickets = (granted, lost, closed)
+
+    def may_hold(self, scope: str) -> bool:
+        """Whether the session has this scope, or has asked for a set that contains it."""
+        any_of = self.arguments.any_of
+        return self.arguments.scope == scope if any_of is None else any_of.contains(scope)
 
     def loss(self) -> GrantLost | None:
         """Returns why the grant was lost before its release. Prefers `cause`, which has details."""
@@ -149,6 +158,7 @@ class Session:
             self.end()
         else:
             self.kept_since = time.monotonic()
+            self._list_as_left()
             self._poll_later(_POLL_MS_FIRST, has_warned=False)
             _watch_child_exit()
 
@@ -159,7 +169,7 @@ class Session:
     def hurry(self) -> None:
         """Polls at once if the session is kept, because one of its transactions is ending."""
         # The second test skips a forked child's copy of the session, which is not in `_open`.
-        if self.kept_since is not None and self in sessions_of(self.arguments.scope):
+        if self.kept_since is not None and self in _open:
             for delay_ms in _HURRY_MS:
                 calls().post(self.review, delay_ms)
 
@@ -182,11 +192,24 @@ class Session:
         if self.granted.done() and self.granted.exception() is None:
             self._loss_at_end = self.loss()
         self.is_ended, self.kept_since = True, None
+        self._list_as_left()
         self.transactions, self.barriers = Transactions(), []
         expires = is_working and self.arguments.lock_delay > 0
         # Signal the loss before the release, after which another worker may hold the scope.
         self._pass_notice_on()
         self.native.end("detach" if self.is_detached else "expire" if expires else "release")
+
+    def _take_answer(self, answer: Reply) -> None:
+        """Settles `granted`, once `arguments` names the scope that a set's wait has got."""
+        error = answer.exception()
+        if error is None and self.arguments.any_of is not None:
+            self.arguments = dataclasses.replace(self.arguments, scope=answer.result(), any_of=None)
+        self.granted.settle(error or "")
+
+    def _list_as_left(self) -> None:
+        if self._left_as is None and self in _open:
+            self._left_as = self.arguments.scope if self.arguments.any_of is None else _ANY_SCOPE
+            _left.setdefault(self._left_as, set()).add(self)
 
     def _pass_notice_on(self) -> None:
         if not self.is_unaware:
@@ -227,19 +250,45 @@ class Session:
         self._forget()
 
     def _forget(self) -> None:
-        scope = self.arguments.scope
-        _open[scope].remove(self)
-        if not _open[scope]:
-            del _open[scope]
+        _open.remove(self)
+        if self._left_as is not None:
+            _left[self._left_as].remove(self)
+            if not _left[self._left_as]:
+                del _left[self._left_as]
         self.gone.settle()
 
 
-def sessions_of(scope: str) -> list[Session]:
-    return list(_open.get(scope, ()))
+def open_sessions(
+    cluster: Cluster, grants: Sequence[GrantArguments], caller: Caller
+) -> list[Session]:
+    """Starts to acquire the grants, all or none. They differ only in their scopes."""
+    first = grants[0]
+    secret = os.urandom(32) if first.proof else None
+    sessions = [Session(cluster, arguments, caller, secret) for arguments in grants]
+    client = sessions[0]._client
+    with translated():
+        if first.handle is None or first.step is None:
+            client.hold([(it.native, it.arguments.scope, it.tickets) for it in sessions], first)
+        else:
+            client.resume(sessions[0].native, first.handle, first.step, sessions[0].tickets)
+    for session in sessions:
+        _open.add(session)
+        session.closed.then(session._follow_close)
+    return sessions
+
+
+def left_sessions(wanted: GrantArguments) -> list[Session]:
+    """Returns the sessions whose block has ended, and which may still hold a wanted scope."""
+    unnamed = list(_left.get(_ANY_SCOPE, ()))
+    if wanted.any_of is None:
+        named = list(_left.get(wanted.scope, ()))
+        return named + [session for session in unnamed if session.may_hold(wanted.scope)]
+    scopes = filter(wanted.any_of.contains, list(_left))
+    return [session for scope in scopes for session in list(_left.get(scope, ()))] + unnamed
 
 
 def all_sessions() -> list[Session]:
-    return [session for scope in list(_open) for session in sessions_of(scope)]
+    return list(_open.copy())
 
 
 def when_closed(sessions: list[Session], step: Callable[[], None]) -> None:
@@ -312,4 +361,5 @@ def _release_all() -> None:
 
 
 os.register_at_fork(after_in_child=_open.clear)
+os.register_at_fork(after_in_child=_left.clear)
 os.register_at_fork(after_in_child=_watch_child_exit.cache_clear)

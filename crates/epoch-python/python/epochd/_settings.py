@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import functools
+import math
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from datetime import timedelta
+from itertools import islice
 from typing import Union
 
 from . import _native
@@ -24,6 +27,10 @@ _SECONDS_MAX = 24 * 3600
 _FILE_BYTES_MAX = 1 << 20
 #: Each signature comes from a voter, and a cluster has at most this many voters.
 _SIGNATURES_MAX = 9
+#: The most scopes that the cluster grants in one call.
+_SCOPES_AT_ONCE_MAX = 64
+#: How many parsed sets are kept. Calls with the same names share one, however many of them wait.
+_SCOPE_SETS_MAX = 32
 #: The highest attempt and the highest position of a step. JSON holds no larger whole number.
 _NUMBER_MAX = 2**53 - 1
 
@@ -46,6 +53,16 @@ def seconds(name: str, value: Duration, least: float = 0, days_max: int = 1) -> 
         most = "24 h" if days_max == 1 else f"{days_max} days"
         raise UsageError(f"{name}={value!r} is out of range; give from {least:g} s to {most}")
     return float(result)
+
+
+def wait(value: Duration) -> float:
+    """Converts a wait to seconds. The result is infinite for a wait without a limit."""
+    if value == math.inf or (isinstance(value, str) and value.strip().lower() == "forever"):
+        return math.inf
+    try:
+        return seconds("wait", value)
+    except UsageError as error:
+        raise UsageError(f'{error}; for no limit, give "forever"', error.detail) from None
 
 
 def text(name: str, value: object) -> str:
@@ -101,6 +118,48 @@ def scope(value: object) -> str:
     with translated():
         _native.check_scope(checked)
     return checked
+
+
+def scope_set(value: object) -> _native.ScopeSet:
+    """Parses the scopes of `Client.grant_any`. An endless generator is read only to the limit."""
+    most, rest = _native.SCOPE_SET_MAX, _names(value, "grant_any")
+    names = tuple(islice(rest, most + 1))
+    try:
+        # Repetitions do not count towards the limit.
+        while len(names) > most and len(names := tuple(dict.fromkeys(names))) <= most:
+            names += tuple(islice(rest, most + 1))
+        hash(names)
+    except TypeError:
+        texts("each scope", names)  # type: ignore[arg-type]
+        raise
+    return _parsed_set(names)
+
+
+@functools.lru_cache(maxsize=_SCOPE_SETS_MAX)
+def _parsed_set(names: tuple[object, ...]) -> _native.ScopeSet:
+    with translated():
+        return _native.ScopeSet([text("each scope", name) for name in names])
+
+
+def scope_list(value: object) -> list[str]:
+    """Validates the scopes of `Client.grant_all`."""
+    scopes = [scope(name) for name in islice(_names(value, "grant_all"), _SCOPES_AT_ONCE_MAX + 1)]
+    if not 1 <= len(scopes) <= _SCOPES_AT_ONCE_MAX:
+        count = f"more than {_SCOPES_AT_ONCE_MAX}" if scopes else "no"
+        raise UsageError(f"grant_all() got {count} scopes; give 1 to {_SCOPES_AT_ONCE_MAX}")
+    if len(set(scopes)) < len(scopes):
+        raise UsageError(f"{max(scopes, key=scopes.count)!r} is repeated; give each scope once")
+    return scopes
+
+
+def _names(value: object, call: str) -> Iterator[object]:
+    # A str is iterable too, and would pass for one scope for each of its characters.
+    if isinstance(value, (str, bytes)) or not isinstance(value, Iterable):
+        raise UsageError(
+            f"{call}() takes a list of scopes, not a {type(value).__name__}; for one scope, call "
+            "grant()"
+        )
+    return iter(value)
 
 
 def signatures(value: object) -> int:

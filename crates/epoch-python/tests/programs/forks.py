@@ -13,11 +13,15 @@ import epochd
 warnings.simplefilter("ignore", DeprecationWarning)
 scope = sys.argv[1]
 
-with epochd.connect() as client, client.grant(scope) as g:
+with epochd.connect() as client, client.grant(scope) as g, client.watch(f"{scope}/child") as events:
     child = os.fork()
     if child == 0:
         try:
             g.check()
+        except epochd.UsageError as error:
+            print(error)
+        try:
+            next(events)
         except epochd.UsageError as error:
             print(error)
         try:
@@ -29,4 +33,5 @@ with epochd.connect() as client, client.grant(scope) as g:
         # The child's exit unwinds both `with` blocks, and runs the exit handlers.
         sys.exit(0)
     print("child ended with", os.waitpid(child, 0)[1])
+    print(next(events).kind)
     input()

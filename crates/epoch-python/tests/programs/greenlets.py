@@ -79,6 +79,13 @@ with client.grant(scope) as held:
     watcher = gevent.spawn(held.lost.wait)
     gevent.sleep(0)
 assert watcher.get()
+
+with client.watch(scope) as changes:
+    with gevent.Timeout(0.01, False):
+        sys.exit(f"nothing has changed, but the watch says {next(changes)}")
+    reader = gevent.spawn(next, changes)
+    with client.grant_any([scope]) as held:
+        assert reader.get().epoch == held.epoch
 # This grant would fail if a cancelled waiter had stayed in the queue and got the scope.
 with client.grant(scope):
     pass

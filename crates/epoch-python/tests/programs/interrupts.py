@@ -2,8 +2,8 @@
 
 After each interrupt, the scope must be free and the client must still work.
 
-The style `signals` sends real signals at random times. The styles `blocking` and `asyncio` raise
-KeyboardInterrupt before each bytecode in turn.
+The style `signals` sends real signals at random times. The styles `blocking`, `asyncio` and `all`
+raise KeyboardInterrupt before each bytecode in turn. The last one takes two scopes at once.
 """
 
 from __future__ import annotations
@@ -36,6 +36,10 @@ warnings.simplefilter("ignore", RuntimeWarning)
 
 
 def block() -> None:
+    if style == "all":
+        with client.grant_all([scope, f"{scope}/2"]) as grants:
+            assert epochd.current_grant(scope) is grants[0]
+        return
     with client.grant(scope) as g:
         assert epochd.current_grant() is g
 
@@ -84,7 +88,7 @@ def run_with_signal(delay: float) -> None:
 def check() -> None:
     faulthandler.dump_traceback_later(30, exit=True)
     with contextlib.suppress(epochd.UsageError):
-        sys.exit(f"{epochd.current_grant()} is still the current grant")
+        sys.exit(f"{epochd.current_grant(scope)} is still the current grant")
     block()
 
 

@@ -222,9 +222,7 @@ class Cluster:
         """
 
         def pending() -> int:
-            return sum(
-                it.arguments.scope == scope and not it.granted.done() for it in self._sessions()
-            )
+            return sum(it.may_hold(scope) and not it.granted.done() for it in self._sessions())
 
         while True:
             before = pending()
