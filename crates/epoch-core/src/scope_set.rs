@@ -11,6 +11,9 @@ pub const SCOPE_SET_MAX: usize = 1_024;
 /// The most bytes in a set's names, without their common prefix. With it, an acquire fits in a
 /// request of 64 KiB.
 const NAMES_BYTES_MAX: usize = 48 << 10;
+/// The most bytes in a set's whole scopes. Without it, a short request with a long prefix would take
+/// a hundred times its size in memory.
+const SCOPES_BYTES_MAX: usize = 128 << 10;
 
 /// Why a set of scopes was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -24,11 +27,13 @@ pub enum ScopeSetError {
     TooMany,
     /// The set's names are too long.
     #[error(
-        "the set's names have {bytes} bytes after their common prefix, and at most \
-         {NAMES_BYTES_MAX} are allowed; use fewer or shorter names"
+        "the set's scopes have {whole_bytes} bytes, and {bytes} without their common prefix, but at \
+         most {SCOPES_BYTES_MAX} and {NAMES_BYTES_MAX} are allowed; use fewer or shorter names"
     )]
     TooLarge {
-        /// The total length of the names, without their common prefix.
+        /// The total length of the scopes.
+        whole_bytes: usize,
+        /// That length without their common prefix.
         bytes: usize,
     },
     /// One of the names is not a scope.
@@ -77,6 +82,9 @@ impl ScopeSet {
     /// Parses the form on the wire and on disk: each scope is `prefix` followed by one of `names`.
     #[doc(hidden)]
     pub fn from_parts(prefix: &str, names: &[String]) -> Result<Self, ScopeSetError> {
+        if names.len() > SCOPE_SET_MAX {
+            return Err(ScopeSetError::TooMany);
+        }
         let mut text = prefix.to_owned();
         Self::collect(names.iter().map(|name| {
             text.truncate(prefix.len());
@@ -108,11 +116,11 @@ impl ScopeSet {
         // In byte order, the first and the last scope share the least.
         let pairs = first.as_str().chars().zip(last.as_str().chars());
         let shared = pairs.take_while(|(one, other)| one == other);
-        let prefix_bytes = shared.map(|(one, _)| one.len_utf8()).sum();
-        let lengths = scopes.iter().map(|scope| scope.as_str().len());
-        let bytes = lengths.map(|length| length - prefix_bytes).sum();
-        if bytes > NAMES_BYTES_MAX {
-            return Err(ScopeSetError::TooLarge { bytes });
+        let prefix_bytes: usize = shared.map(|(one, _)| one.len_utf8()).sum();
+        let whole_bytes: usize = scopes.iter().map(|scope| scope.as_str().len()).sum();
+        let bytes = whole_bytes - prefix_bytes * scopes.len();
+        if whole_bytes > SCOPES_BYTES_MAX || bytes > NAMES_BYTES_MAX {
+            return Err(ScopeSetError::TooLarge { whole_bytes, bytes });
         }
         // No scope has a line break, so different sets give different texts.
         let texts: Vec<&str> = scopes.iter().map(Scope::as_str).collect();
@@ -219,14 +227,21 @@ mod tests {
 
     #[test]
     fn a_set_beyond_a_limit_is_refused() {
-        let numbered = |count: usize, width: usize| {
-            ScopeSet::parse((0..count).map(|number| format!("{}{number:<width$}", "p".repeat(400))))
+        let numbered = |count: usize, prefix: usize, width: usize| {
+            let prefix = "p".repeat(prefix);
+            ScopeSet::parse((0..count).map(|number| format!("{prefix}{number:<width$}")))
         };
-        assert_eq!(numbered(0, 1), Err(ScopeSetError::Empty));
-        assert_eq!(numbered(1_024, 48).unwrap().scopes().len(), 1_024);
-        assert_eq!(numbered(usize::MAX, 1), Err(ScopeSetError::TooMany));
-        let bytes = 1_024 * 49;
-        assert_eq!(numbered(1_024, 49), Err(ScopeSetError::TooLarge { bytes }));
+        assert_eq!(numbered(0, 1, 1), Err(ScopeSetError::Empty));
+        assert_eq!(numbered(1_024, 80, 48).unwrap().scopes().len(), 1_024);
+        assert_eq!(numbered(usize::MAX, 1, 1), Err(ScopeSetError::TooMany));
+        for (prefix, width) in [(1, 49), (81, 48)] {
+            let whole_bytes = 1_024 * (prefix + width);
+            let bytes = 1_024 * width;
+            let too_large = ScopeSetError::TooLarge { whole_bytes, bytes };
+            assert_eq!(numbered(1_024, prefix, width), Err(too_large));
+        }
+        let repeated = ScopeSet::from_parts("p", &vec![String::new(); 1_025]);
+        assert_eq!(repeated, Err(ScopeSetError::TooMany));
         let error = ScopeSet::parse(["a", ""]).unwrap_err().to_string();
         assert_eq!(
             error,

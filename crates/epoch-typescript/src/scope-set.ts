@@ -7,6 +7,7 @@ import { checkScope, hasProperty, kindOf } from './values.js';
 /** The cluster's limits for a set, and for the scopes that are acquired together. */
 const SET_SCOPES_MAX = 1024;
 const SET_NAMES_BYTES_MAX = 48 << 10;
+const SET_SCOPES_BYTES_MAX = 128 << 10;
 const TOGETHER_MAX = 64;
 /** How many sets are cached. Calls with a cached set share one copy of it, and skip the checks of its names. */
 const RECENT_MAX = 16;
@@ -50,10 +51,11 @@ function newSet(scopes: string[]): ScopeSet {
   }
   const names = sorted.map((scope) => scope.slice(prefix.length));
   const bytes = Buffer.byteLength(names.join(''));
-  if (bytes > SET_NAMES_BYTES_MAX) {
+  const wholeBytes = bytes + Buffer.byteLength(prefix) * names.length;
+  if (wholeBytes > SET_SCOPES_BYTES_MAX || bytes > SET_NAMES_BYTES_MAX) {
     throw new UsageError(
-      `the set's names have ${bytes} bytes after their common prefix, and at most ${SET_NAMES_BYTES_MAX} are ` +
-        'allowed; use fewer or shorter names',
+      `the set's scopes have ${wholeBytes} bytes, and ${bytes} without their common prefix, but at most ` +
+        `${SET_SCOPES_BYTES_MAX} and ${SET_NAMES_BYTES_MAX} are allowed; use fewer or shorter names`,
     );
   }
   return { scopes, first, wire: { prefix, names } };

@@ -3,3 +3,4 @@
 pub(crate) mod page;
 pub mod parse;
 pub(crate) mod reply;
+mod sets;

@@ -36,7 +36,7 @@
 //! | | `transport/http.rs`, `transport/body.rs` | The JSON form of the RPCs; reading a body. |
 //! | | `transport/batches.rs`, `transport/forward.rs` | A busy client's stream of calls; forwarding to the leader. |
 //! | | `transport/deadline.rs`, `transport/proxies.rs` | A call's deadline; replies that must begin before a proxy's time-out. |
-//! | Fields | `fields/parse.rs`, `fields/page.rs`, `fields/reply.rs` | Parsing fields; page tokens; shared parts of replies. |
+//! | Fields | `fields/parse.rs`, `fields/sets.rs`, `fields/page.rs`, `fields/reply.rs` | Parsing fields; sharing parsed sets; page tokens; shared parts of replies. |
 //! | Monitoring | `monitoring/latency.rs`, `monitoring/spans.rs` | Timing calls; what a span may contain. |
 //! | Tests | `planted.rs` | The planted bugs of test builds. |
 //!

@@ -7,7 +7,14 @@ use std::fmt;
 
 use epoch_core::{Principal, Scope, ScopeSet};
 
-use crate::{DecodeError, Format, Queue, Rule, SetId, State, Stored, Verb, field, invalid, proto};
+use crate::{
+    DecodeError, Format, Permission, Queue, Rule, SessionKey, SetId, State, Stored, Verb, field,
+    invalid, proto,
+};
+
+/// An acquire of a stored set looks at none of its scopes while the set has waits, and otherwise at up
+/// to all of them. Its command does not say how many those are.
+const STORED_SET_WEIGHT: usize = 8;
 
 /// What an acquire asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,7 +100,8 @@ impl WantedRef {
     pub(crate) fn weight(&self) -> usize {
         match self {
             Self::Given(Wanted::Any(set)) => crate::set_weight(set),
-            Self::Given(Wanted::One(_)) | Self::StoredSet(_) => 1,
+            Self::Given(Wanted::One(_)) => 1,
+            Self::StoredSet(_) => STORED_SET_WEIGHT,
         }
     }
 }
@@ -189,8 +197,28 @@ impl State {
     /// Whether `principal` may do `verb` in every scope of the set.
     #[must_use]
     pub fn allows_set(&self, principal: Option<&Principal>, verb: Verb, set: &ScopeSet) -> bool {
-        let mut scopes = set.scopes().iter();
-        self.allows_prefix(principal, verb, set.prefix())
-            || scopes.all(|scope| self.allows(principal, verb, scope))
+        let mut left = set.scopes();
+        // Each round skips all scopes that one permission covers, so the time depends on the number
+        // of permissions, and hardly on the size of the set.
+        while let Some(first) = left.first().filter(|_| !self.is_open()) {
+            let mut permissions = principal
+                .into_iter()
+                .flat_map(|who| self.permissions_of(who));
+            let covers = |one: &&Permission| one.gives(verb) && one.prefix.begins(first.as_str());
+            let Some(Permission { prefix, .. }) = permissions.find(covers) else {
+                return false;
+            };
+            let covered = left.partition_point(|scope| prefix.begins(scope.as_str()));
+            left = left.split_at(covered).1;
+        }
+        true
+    }
+
+    /// Whether a session may acquire every scope that is wanted.
+    pub(crate) fn session_may_acquire_all(&self, key: SessionKey, wanted: &Wanted) -> bool {
+        match wanted {
+            Wanted::One(scope) => self.session_may_acquire(key, scope),
+            Wanted::Any(set) => self.allows_set(self.principal_of(key), Verb::Acquire, set),
+        }
     }
 }

@@ -100,7 +100,7 @@ async fn grants(client: &JsonClient, verifier: &Verifier) -> Result<()> {
     }
     let mut state = json!({
         "scope": "a", "held": true, "delayed": false, "waiting": 0, "queue": [], "epoch": epoch,
-        "holder": "writer", "position": grant["position"],
+        "holder": "writer", "position": grant["position"], "granted_ms": epoch >> 10,
         "session": session.parse::<SessionId>()?.hash().to_string(),
     });
     assert_eq!(client.scope("a").await?, state);

@@ -104,7 +104,8 @@ pub struct ScopeSet {
     #[prost(string, tag = "1")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub prefix: ::prost::alloc::string::String,
-    /// Required. What follows the prefix in each scope. Together at most 48 KiB.
+    /// Required. What follows the prefix in each scope: at most 1,024 names. Together they have at
+    /// most 48 KiB, and the whole scopes at most 128 KiB.
     #[prost(string, repeated, tag = "2")]
     #[serde(deserialize_with = "crate::json::nullable")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

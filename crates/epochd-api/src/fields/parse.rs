@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use epoch_core::{
     AUDIENCE_BYTES_MAX, AUDIENCES_MAX, Epoch, Holder, IntentId, Principal, RequestId, Scope,
-    ScopeSet, SessionId, is_placeholder,
+    SessionId, is_placeholder,
 };
 use epoch_proto::{duration, v1};
 use epochd_machine::{
@@ -66,7 +66,7 @@ pub(crate) fn wanted(
         let why = "it excludes scope, reissue and seen; leave them out";
         return Err(ApiError::field("any_of", why));
     }
-    ScopeSet::try_from(set).map(Wanted::Any).in_field("any_of")
+    super::sets::parse(set).map(Wanted::Any).in_field("any_of")
 }
 
 pub(crate) fn scopes(names: &[String]) -> Result<Scopes> {

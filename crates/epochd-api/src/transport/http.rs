@@ -114,6 +114,8 @@ fn set_from_url(name: &str, field: &mut String, in_url: String) -> Result<()> {
 /// the caller resumes it with another call.
 pub(crate) async fn acquire(mut api: Api, proxy: JsonProxy, body: JsonBody) -> Response {
     let request = body.parse::<v1::AcquireRequest>().map_err(explain_session);
+    // A wait can last for hours, and must not keep its set of scopes for that long.
+    drop(body);
     let wait = request
         .as_ref()
         .ok()

@@ -137,11 +137,12 @@ impl State {
 
     /// Like [`check_may_acquire`](Self::check_may_acquire), for each scope that is wanted.
     pub(crate) fn check_may_acquire_all(&self, session: &SessionId, wanted: &Wanted) -> Checked {
-        let Wanted::Any(set) = wanted else {
-            return self.check_may_acquire(session, wanted.first());
+        let principal = self.session(session).map(|row| row.principal.as_ref());
+        let principal = principal.ok_or(CommandError::SessionExpired)?;
+        let allowed = match wanted {
+            Wanted::One(scope) => self.allows(principal, Verb::Acquire, scope),
+            Wanted::Any(set) => self.allows_set(principal, Verb::Acquire, set),
         };
-        let session = self.session(session).ok_or(CommandError::SessionExpired)?;
-        let allowed = self.allows_set(session.principal.as_ref(), Verb::Acquire, set);
         ensure(allowed, CommandError::PermissionDenied)
     }
 

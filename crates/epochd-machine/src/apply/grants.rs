@@ -188,7 +188,7 @@ impl Applying<'_> {
             let first = self.state.queue(scope).next().map(|(_, wait)| wait.clone());
             let void = first
                 .as_ref()
-                .and_then(|wait| Some((wait, self.why_void(scope, wait)?)));
+                .and_then(|wait| Some((wait, self.why_void(wait)?)));
             match void {
                 None => break first,
                 Some(_) if self.allowance.take_ends(1) == 0 => return reserve(self),
@@ -217,11 +217,13 @@ impl Applying<'_> {
 
     /// Returns how a queued wait must end if it may not be granted any more, or `None` if it is
     /// still valid.
-    fn why_void(&self, scope: &Scope, wait: &WaitRow) -> Option<WaitEnd> {
+    fn why_void(&self, wait: &WaitRow) -> Option<WaitEnd> {
         if !self.state.has(wait.session) {
             return Some(WaitEnd::SessionEnded);
         }
-        (!self.state.session_may_acquire(wait.session, scope)).then_some(WaitEnd::Cancelled)
+        let wanted = self.state.wait(wait.session, wait.request_id)?;
+        let is_allowed = self.state.session_may_acquire_all(wait.session, &wanted);
+        (!is_allowed).then_some(WaitEnd::Cancelled)
     }
 
     pub(super) fn begin_delay(
@@ -285,8 +287,7 @@ impl Applying<'_> {
 
     /// Cancels the waits that permissions no longer allow: those of one principal, or of all. It checks
     /// only as many waits as the entry's allowance covers. Forbidden waits beyond that number stay
-    /// queued but are never granted. They end when their calls end. Of a set, it checks only the
-    /// first scope; a handover checks the scope that it grants.
+    /// queued but are never granted. They end when their calls end.
     pub(crate) fn end_forbidden_waits(&mut self, of: Option<&Principal>) {
         let state = &*self.state;
         if of.is_some_and(|principal| state.usage(principal).waits == 0) {
@@ -297,7 +298,7 @@ impl Applying<'_> {
             (of.is_none() || state.principal_of(wait.session) == of)
                 && state
                     .wanted_by(&key.queue)
-                    .is_some_and(|wanted| !state.session_may_acquire(wait.session, wanted.first()))
+                    .is_some_and(|wanted| !state.session_may_acquire_all(wait.session, &wanted))
         });
         for wait in forbidden.map(|(_, wait)| wait.clone()).collect::<Vec<_>>() {
             self.end_wait(wait.session, wait.request_id, WaitEnd::Cancelled);

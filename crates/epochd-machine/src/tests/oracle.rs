@@ -90,7 +90,7 @@ fn no_ops_change_nothing(step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResu
     let is_leftover = |event: &StateEvent| match event {
         StateEvent::WaitEnded {
             wanted, session, ..
-        } => !step.before.session_may_acquire(*session, wanted.first()),
+        } => !step.before.session_may_acquire_all(*session, wanted),
         _ => false,
     };
     let ended_leftovers = !events.is_empty() && events.iter().all(is_leftover);
