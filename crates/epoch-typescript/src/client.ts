@@ -219,7 +219,7 @@ export class Client {
       options.signal?.throwIfAborted();
       waitedMs = Math.floor(nowMs() - startMs);
       if (waitedMs >= request.waitMs) throw scopeHeld(request, { reason: 'WAIT_EXPIRED' });
-      // A wrong endpoint looks like an outage, and would otherwise go unnoticed.
+      if (outcome instanceof Outage && !this.#open().pool.hasAnswered) throw outcome;
       if (outcome instanceof Outage && !hasWarned) warn(`a wait without a limit goes on, but ${outcome.message}`);
       hasWarned = outcome instanceof Outage;
     }

@@ -9,7 +9,7 @@
 import { type Certified, jwtPart } from './certificates.js';
 import { nowMs } from './clock.js';
 import type { Cluster } from './cluster.js';
-import { EpochError, type GrantLost } from './errors.js';
+import { EpochError, type GrantLost, ScopeHeld } from './errors.js';
 import { GrantGroup } from './group.js';
 import type { Handle } from './handle.js';
 import { HolderKey } from './holder-key.js';
@@ -351,8 +351,8 @@ export class Session implements Certified {
   }
 
   /**
-   * Waits for the scope. If the cluster ends the wait early, this method queues again. The cluster does that when
-   * the request has not been repeated for 10 s.
+   * Waits for the scope. If the cluster ends the wait early, or releases its grant as unclaimed, this method queues
+   * again. The cluster does both when the request has not been repeated for 10 s.
    */
   async #queue(): Promise<Answer<Granted>> {
     const { signal } = this.#over;
@@ -363,8 +363,11 @@ export class Session implements Certified {
       try {
         return await this.cluster.call<Granted>({ method: 'POST', path: '/v1/acquire', body }, { waitMs, signal });
       } catch (error) {
+        const reason = error instanceof EpochError && waitMs > 0 ? error.reason : undefined;
+        if (reason !== 'WAIT_EXPIRED' && reason !== 'EPOCH_SUPERSEDED') throw error;
         waitMs = endMs - nowMs();
-        if (!(error instanceof EpochError) || error.reason !== 'WAIT_EXPIRED' || waitMs < REQUEUE_MS_MIN) throw error;
+        if (waitMs >= REQUEUE_MS_MIN) continue;
+        throw reason === 'WAIT_EXPIRED' ? error : new ScopeHeld('the wait has timed out', { reason: 'WAIT_EXPIRED' });
       }
     }
   }

@@ -16,12 +16,7 @@ use crate::output::{or_dash, remark};
 /// epoch.
 pub(crate) fn granted(epoch: Option<u64>) -> String {
     let epoch = epoch.and_then(|epoch| Epoch::new(epoch).ok());
-    granted_at(epoch.map(|epoch| epoch_time::ms_of(epoch.get())))
-}
-
-/// Formats the time of a grant and how long ago that was, or a dash if there is none.
-pub(crate) fn granted_at(ms: Option<u64>) -> String {
-    or_dash(&ms.map(|ms| moment(ms, epoch_os::clock::unix_ms())))
+    or_dash(&epoch.map(|epoch| moment(epoch_time::ms_of(epoch.get()), epoch_os::clock::unix_ms())))
 }
 
 /// Converts a duration for the API, which requires whole milliseconds. It rounds up.

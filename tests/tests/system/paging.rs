@@ -61,6 +61,7 @@ const READERS: &[(&str, &str)] = &[
     ("rust Session::waits", "job/3"),
     ("python client.list_records('job/')", "job/4"),
     ("python asyncio.run(client.alist_records('job/'))", "job/4"),
+    ("typescript list", LAST),
     ("typescript listRecords", "job/4"),
 ];
 

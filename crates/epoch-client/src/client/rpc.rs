@@ -239,7 +239,9 @@ impl Client {
         let attempt = request.attempt;
         let opened = self.send_batched(Repeatable, &request).await;
         let opened = opened.map_err(|error| match &request.acquire {
-            Some(first) => explain_dropped_set(error, &first.scope, first.any_of.as_ref()),
+            Some(first) => {
+                explain_dropped_set(error, first.any_of.is_some() && first.scope.is_empty())
+            }
             None => error,
         })?;
         if opened.task != task || opened.attempt != attempt {
@@ -289,14 +291,11 @@ impl Client {
         // Treat a malformed wait as zero here: the node refuses it anyway.
         let wait_ms = request.wait.as_ref().and_then(duration::to_ms);
         let wait = Duration::from_millis(wait_ms.unwrap_or(0));
-        let encode = |left: Duration| {
-            if wait.is_zero() {
-                return request.encode_to_vec();
-            }
-            let mut request = request.clone();
+        let request = EncodedAcquire::new(request);
+        let encode = |left: Duration| match wait.is_zero() {
+            true => request.fields.clone(),
             // Wait at least 1 ms: a retry without a wait would cancel the queued wait.
-            request.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
-            request.encode_to_vec()
+            false => request.with_wait(duration::ceil_ms(left).max(1)),
         };
         self.send_acquire(&request, wait, &encode).await
     }
@@ -311,9 +310,10 @@ impl Client {
         &self,
         mut request: v1::AcquireRequest,
     ) -> Result<v1::Grant, Error> {
+        request.wait = None;
+        let request = EncodedAcquire::new(request);
         // The transport repeats a waiting call every 40 s, and each repeat restarts the node's timer.
-        request.wait = Some(duration::from_ms(WAIT_MS_MAX));
-        let encode = |_left| request.encode_to_vec();
+        let encode = |_left| request.with_wait(WAIT_MS_MAX);
         if self.transport().pool().home().is_none() {
             // Report a wrong address, instead of waiting for it.
             let reached = self.who_am_i(v1::WhoAmIRequest {}).await;
@@ -340,7 +340,7 @@ impl Client {
 
     async fn send_acquire(
         &self,
-        request: &v1::AcquireRequest,
+        request: &EncodedAcquire,
         wait: Duration,
         encode: &(dyn Fn(Duration) -> Vec<u8> + Sync),
     ) -> Result<v1::Grant, Error> {
@@ -350,7 +350,7 @@ impl Client {
             batch_method: Some(v1::AcquireRequest::METHOD),
         };
         let granted = self.transport().unary::<v1::AcquireRequest>(terms, encode);
-        let explain = |error| explain_dropped_set(error, &request.scope, request.any_of.as_ref());
+        let explain = |error| explain_dropped_set(error, request.is_of_set);
         granted.await.map_err(explain)
     }
 
@@ -552,9 +552,38 @@ impl Backup {
     }
 }
 
+/// An acquire as it is kept during its wait. The names of a large set take ten times less memory
+/// than in the message.
+struct EncodedAcquire {
+    /// All fields but a valid `wait`, which each try has of its own.
+    fields: Vec<u8>,
+    is_of_set: bool,
+}
+
+impl EncodedAcquire {
+    fn new(mut request: v1::AcquireRequest) -> Self {
+        request
+            .wait
+            .take_if(|wait| duration::to_ms(wait).is_some_and(|ms| ms > 0));
+        Self {
+            fields: request.encode_to_vec(),
+            is_of_set: request.any_of.is_some() && request.scope.is_empty(),
+        }
+    }
+
+    /// Concatenated protobuf messages decode as one.
+    fn with_wait(&self, wait_ms: u64) -> Vec<u8> {
+        let wait = v1::AcquireRequest {
+            wait: Some(duration::from_ms(wait_ms)),
+            ..v1::AcquireRequest::default()
+        };
+        [self.fields.as_slice(), &wait.encode_to_vec()].concat()
+    }
+}
+
 /// A node that does not know sets drops `any_of`, and then refuses the empty `scope`.
-fn explain_dropped_set(error: Error, scope: &str, any_of: Option<&v1::ScopeSet>) -> Error {
-    if any_of.is_none() || !scope.is_empty() || !error.is_about_field("scope") {
+fn explain_dropped_set(error: Error, is_of_set: bool) -> Error {
+    if !is_of_set || !error.is_about_field("scope") {
         return error;
     }
     Error::node_too_old("no scope of the set was acquired")

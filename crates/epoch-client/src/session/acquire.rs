@@ -160,6 +160,16 @@ impl<In> Acquire<Wanted, In> {
         self.wait == Duration::MAX
     }
 
+    /// Whether the cluster has ended the wait, or the grant that it got, while this client was cut
+    /// off. A superseded reissue does not count: the session's next process may have the scope.
+    pub(super) fn was_given_up(&self, error: &Error) -> bool {
+        match error.reason() {
+            Some(Reason::WaitExpired) => true,
+            Some(Reason::EpochSuperseded) => !self.reissue,
+            _ => false,
+        }
+    }
+
     pub(super) fn key(&self) -> AcquireKey {
         let (scopes, any_of) = match &self.of {
             Wanted::Scope(scope) => (vec![scope.clone()], None),
@@ -209,16 +219,6 @@ impl Acquire<Wanted> {
                 }
                 granted => return granted,
             }
-        }
-    }
-
-    /// Whether the cluster has ended the wait, or the grant that it got, while this client was cut
-    /// off. A superseded reissue does not count: the session's next process may have the scope.
-    fn was_given_up(&self, error: &Error) -> bool {
-        match error.reason() {
-            Some(Reason::WaitExpired) => true,
-            Some(Reason::EpochSuperseded) => !self.reissue,
-            _ => false,
         }
     }
 

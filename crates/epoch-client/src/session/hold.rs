@@ -268,6 +268,15 @@ impl PendingGrant {
                 Err(error) if self.acquire.queues_again(&error) => {
                     tracing::debug!(%error, "the session has ended during its wait");
                 }
+                // The cluster gives a wait up after 10 s without its call, though the session lives.
+                Err(error) if !self.acquire.wait.is_zero() && self.acquire.was_given_up(&error) => {
+                    if let Err(timed_out) = self.acquire.check_time_left(self.wait_end_ms) {
+                        let has_run_out = error.reason() == Some(Reason::WaitExpired);
+                        return Err(if has_run_out { error } else { timed_out });
+                    }
+                    sleep(RESTART_PAUSE).await;
+                    continue;
+                }
                 granted => return granted,
             }
             close_unused(self.session.clone());

@@ -121,6 +121,19 @@ async fn a_wait_without_a_limit_keeps_its_id_until_the_cluster_gives_it_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_wait_that_the_cluster_gives_up_early_goes_on_in_its_own_session() {
+    let node = FakeNode::start();
+    let [expired, superseded] = [Reason::WaitExpired, Reason::EpochSuperseded].map(Refuse);
+    node.reply::<AcquireRequest>(&[expired, superseded, Serve]);
+    hold(&client(&[&node]), MINUTE).send().await.unwrap();
+    assert_eq!(
+        node.each(|request: AcquireRequest| request.request_id),
+        [1, 2, 3]
+    );
+    assert_eq!(node.count::<OpenRequest>(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_expired_session_queues_again_unless_it_was_replaced_or_did_not_wait() {
     let attempt = TaskAttempt {
         task: "task".parse().unwrap(),

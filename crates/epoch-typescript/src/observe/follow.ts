@@ -52,7 +52,7 @@ async function* answers(cluster: Cluster, scope: string, stopped: AbortSignal): 
       } catch (error) {
         if (stopped.aborted) return;
         if (error instanceof EventsMissed) stream = fromNow();
-        else if (!(error instanceof Outage)) throw error;
+        else if (!(error instanceof Outage && cluster.pool.hasAnswered)) throw error;
         else if (!hasWarned) warn(`the last known holder of ${JSON.stringify(scope)} may be stale: ${error.message}`);
         hasWarned ||= error instanceof Outage;
       }

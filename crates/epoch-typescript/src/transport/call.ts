@@ -15,6 +15,12 @@ export const TRY_MS = 2000;
  * request reaches another node within the 10 s for which the cluster keeps its position in the queue.
  */
 const WAIT_REPEAT_MS = 4000;
+/**
+ * A process with over 1,000 calls resends each less often, so that it sends at most 250 repeats a second. Its waits
+ * may then lose their positions behind a frozen node. The longest interval is below proxies' usual time-outs.
+ */
+const REPEAT_MS_PER_CALL = 4;
+const WAIT_REPEAT_MS_MAX = 40_000;
 /** The longest wait that a node accepts. Each repeat restarts the wait's timer, so a call can wait longer. */
 const WAIT_MS_MAX = 86_400_000;
 const OPEN_TRIES_MAX = 4;
@@ -79,6 +85,9 @@ class RunningCall<T> {
       // Even if an earlier try was refused, the latest try may still succeed, so wait for its answer.
       const isOver = () => !this.#open.has(latest) || (this.#final !== undefined && 'body' in this.#final);
       await this.#until(isOver, Math.min(leftMs + tryMs, WAIT_REPEAT_MS));
+      // The number of calls is read only now, because the first waits of a crowd began alone.
+      const laterMs = Math.min(pool.calls * REPEAT_MS_PER_CALL, WAIT_REPEAT_MS_MAX) - WAIT_REPEAT_MS;
+      await this.#until(isOver, Math.min(laterMs, this.#waitEndMs - nowMs()));
       const isOverdue = !isOver() && nowMs() > this.#waitEndMs;
       // A node that answers other calls is only busy. Faster retries through its followers would overload it.
       const isBusy = isOverdue && pool.hasAnsweredSince(origin, nowMs() - tryMs / 2);

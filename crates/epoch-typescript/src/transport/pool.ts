@@ -71,6 +71,11 @@ export class Pool {
     return response;
   }
 
+  /** Whether any node has ever answered. Until then, an outage cannot be told from a wrong endpoint. */
+  get hasAnswered(): boolean {
+    return this.route.home !== undefined;
+  }
+
   hasAnsweredSince(origin: string, ms: number): boolean {
     return (this.#answeredMs.get(origin) ?? -Infinity) > ms;
   }

@@ -33,8 +33,10 @@ describe('any one of a set', { concurrency: true }, () => {
   });
 
   test('may be one of 1,024 long names', async () => {
-    const set = Array.from({ length: 1024 }, (_, index) => `${'l'.repeat(400)}${String(index).padEnd(48, 'x')}`);
+    const set = Array.from({ length: 1024 }, (_, index) => `${'l'.repeat(80)}${String(index).padEnd(48, 'x')}`);
     assert.ok(set.includes(await client.withAnyGrant(set, { metadata: 'm'.repeat(1024) }, (g) => g.scope)));
+    const longer = set.map((scope) => `l${scope}`);
+    await assert.rejects(client.grantAny(longer), { name: 'UsageError', message: /have 132096 bytes/ });
   });
 
   test('goes to agents in the order of their waits, so that all get equal turns', async () => {
@@ -165,13 +167,34 @@ describe('a wait', { concurrency: true }, () => {
   test('without a limit outlasts an outage, warns of it, and stays within the limit on the wire', async (t) => {
     const warned = t.mock.method(process, 'emitWarning', () => undefined).mock;
     await using held = await client.grant('outage');
-    const failing: Fetch = (url, init) => (warned.callCount() ? fetch(url, init) : Promise.reject(new Error('down')));
+    let isUp = false;
+    const failing: Fetch = (url, init) =>
+      isUp || warned.callCount() ? fetch(url, init) : Promise.reject(new Error('down'));
     await using other = connect({ endpoints, fetch: failing, ttl: '10m', deadline: '1s' });
+    // Until a node has answered, the endpoints may be wrong.
+    const strays = [other.grant('outage', { wait: 'forever' }), other.follow('outage').next()];
+    await Promise.all(strays.map((stray) => assert.rejects(stray, { name: 'Unavailable' })));
+    isUp = true;
+    await other.get('outage');
+    isUp = false;
     const waiting = other.grant('outage', { wait: 'forever' });
     await queued('outage', 1);
     await held.release();
     assert.ok((await waiting).epoch > held.epoch);
     assert.match(String(warned.calls[0]?.arguments[0]), /without a limit goes on.*\(down\)/);
+  });
+
+  test('queues again if its grant has ended before the answer came', async () => {
+    await using held = await client.grant('unclaimed');
+    const refusals = [Response.json({ reason: 'EPOCH_SUPERSEDED', detail: 'the grant has ended' }, { status: 412 })];
+    const late: Fetch = async (url, init) =>
+      (url.endsWith('/v1/acquire') ? refusals.pop() : undefined) ?? fetch(url, init);
+    await using other = connect({ endpoints, fetch: late });
+    const waiting = other.grant('unclaimed', { wait: '1m' });
+    await queued('unclaimed', 1);
+    await held.release();
+    assert.ok((await waiting).epoch > held.epoch);
+    assert.deepEqual(refusals, []);
   });
 
   test('does not queue again when its attempt is replaced', async () => {

@@ -44,7 +44,7 @@ fn scope_text(state: &v1::ScopeState) -> String {
         pairs(&[
             ("scope", scope),
             ("epoch", &or_dash(&state.epoch)),
-            ("granted", &times::granted_at(state.granted_ms)),
+            ("granted", &times::granted(state.epoch)),
             ("holder", &or_dash(&state.holder)),
             ("session hash", &or_dash(&state.session)),
             ("position", &position(state.position.as_ref())),
@@ -109,7 +109,7 @@ impl ListArgs {
                     ("SCOPE", &|state| state.scope.clone()),
                     ("EPOCH", &|state| or_dash(&state.epoch)),
                     ("HOLDER", &|state| or_dash(&state.holder)),
-                    ("GRANTED", &|state| times::granted_at(state.granted_ms)),
+                    ("GRANTED", &|state| times::granted(state.epoch)),
                     ("WAITING", &|state| state.waiting.to_string()),
                     ("METADATA", &|state| or_dash(&state.metadata)),
                 ],
