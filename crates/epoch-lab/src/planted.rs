@@ -30,6 +30,8 @@ bugs! {
     UnknownAsGranted = "unknown-as-granted",
     /// P3: the retry of a granted request gets the next epoch.
     RetryReissues = "retry-reissues",
+    /// P3: the retry of a granted request for a set gets a second scope of that set.
+    RetryTakesAnotherScope,
     /// P3: if an Open request also acquires a scope, the leader treats every copy of that request
     /// as a first try.
     LateOpenAcquires,
@@ -55,6 +57,10 @@ bugs! {
     FenceOutsideTransaction = "fence-outside-transaction",
     /// A snapshot from the leader arrives without the queues.
     SnapshotWithoutQueue = "snapshot-without-queue",
+    /// A wait for a set of three or more scopes is passed over whenever its last scope is freed.
+    SetPassedOver,
+    /// An acquire of a set waits for the first scope, even while the others are free.
+    SetWaitsForFirst,
     /// A gateway forwards a call before the ledger has committed the call's record.
     ForwardBeforeBegin = "forward-before-begin",
     /// A gateway deletes the ledger's open calls when it starts.

@@ -2,10 +2,10 @@
 
 use std::cmp::Ordering;
 
-use epoch_core::{AttemptNumber, Principal, RequestId};
+use epoch_core::{AttemptNumber, Principal, RequestId, ScopeSet, SessionId};
 use epoch_lab::planted::Bug;
 use epochd_machine::commands::{Acquire, OpenAndAcquire};
-use epochd_machine::{AttemptTerms, RequestStatus, TaskKey};
+use epochd_machine::{AttemptTerms, RequestStatus, TaskKey, Wanted};
 use epochd_node::Node;
 
 /// Plants `Bug::RetryReissues`: the retry of a granted acquire gets a new epoch.
@@ -26,6 +26,28 @@ pub(crate) fn retry(mut acquire: Acquire, node: &Node) -> Acquire {
         acquire.reissue = true;
     }
     acquire
+}
+
+/// Plants `Bug::RetryTakesAnotherScope`: the retry of a granted acquire of a set counts as new.
+pub(crate) fn retry_of_set(acquire: Acquire, node: &Node) -> Acquire {
+    match acquire.wanted.one() {
+        Some(_) => acquire,
+        None => retry(acquire, node),
+    }
+}
+
+/// Plants `Bug::SetPassedOver`: a set of three or more scopes joins the queue without its last one.
+pub(crate) fn shorten(wanted: Wanted, session: &SessionId, id: RequestId, node: &Node) -> Wanted {
+    let state = node.state.read();
+    if let Some(queued) = state.wait(session.into(), id) {
+        return queued;
+    }
+    match wanted.scopes() {
+        [kept @ .., _] if kept.len() > 1 && state.is_taken(&wanted) => {
+            ScopeSet::new(kept.to_vec()).map_or(wanted, Wanted::Any)
+        }
+        _ => wanted,
+    }
 }
 
 /// Plants `Bug::LateOpenAcquires`: a delayed Open looks as if it had just been sent.

@@ -29,7 +29,7 @@ use crate::ledger::{Call, Outcome};
 use crate::network::Network;
 use crate::operations::{Answer, Operation, PREFIX, Read, Value, Write, tenant_of_token};
 use crate::scenario::Scenario;
-use crate::{MachineId, Millis, recording};
+use crate::{MachineId, Millis, recording, sets};
 
 /// How long a read may take.
 pub(crate) const ANSWER_WITHIN: Millis = 1_500;
@@ -215,7 +215,10 @@ fn has_key(certificate: &str) -> bool {
 
 fn granted(grants: &[v1::Grant]) -> Answer {
     Answer::Granted {
-        epochs: grants.iter().map(|grant| grant.epoch).collect(),
+        grants: grants
+            .iter()
+            .map(|grant| (scope(&grant.scope), grant.epoch))
+            .collect(),
         has_key: grants.iter().all(|grant| has_key(&grant.certificate)),
     }
 }
@@ -226,13 +229,15 @@ async fn acquire(to: Connection, write: Write) -> tonic::Result<Answer> {
         Write::Acquire {
             session,
             request,
-            scope,
+            wanted,
             lock_delay,
             waits,
             reissues,
         } => {
             let request = v1::AcquireRequest {
-                scope: scope.to_string(),
+                scope: wanted.one().map(Scope::to_string).unwrap_or_default(),
+                any_of: wanted.set().map(Into::into),
+                metadata: wanted.set().map(sets::metadata).unwrap_or_default(),
                 session_id: session.to_string(),
                 request_id: request,
                 wait: waits.then(|| duration::from_ms(WAIT)),
@@ -257,18 +262,17 @@ async fn acquire(to: Connection, write: Write) -> tonic::Result<Answer> {
                 &client.acquire_many(request).await?.get_ref().grants,
             ))
         }
-        Write::CancelWait(session, request_id, scope) => {
-            let scope = scope.to_string();
-            let session_id = session.to_string();
+        Write::CancelWait(session, request_id, named) => {
             let request = v1::CancelWaitRequest {
-                scope,
-                session_id,
+                scope: named.map(String::from).unwrap_or_default(),
+                session_id: session.to_string(),
                 request_id,
             };
             let reply = client.cancel_wait(request).await?.into_inner();
-            Ok(reply
-                .epoch
-                .map_or(Answer::Done(reply.cancelled), Answer::Epoch))
+            Ok(match (reply.scope, reply.epoch) {
+                (Some(name), Some(epoch)) => Answer::ScopeAndEpoch(scope(&name), epoch),
+                (_, epoch) => epoch.map_or(Answer::Done(reply.cancelled), Answer::Epoch),
+            })
         }
         _ => unreachable!(),
     }
@@ -467,17 +471,16 @@ async fn read(to: Connection, read: Read) -> tonic::Result<Answer> {
             .await
             .map(|()| Answer::Done(true))?,
         Read::Certify(id, scope, epoch) => {
-            let scope = scope.to_string();
             let session_id = id.to_string();
             let request = v1::CertifyRequest {
-                scope,
+                scope: scope.to_string(),
                 epoch,
                 session_id,
                 ..v1::CertifyRequest::default()
             };
             let has_key = has_key(&client.certify(request).await?.get_ref().certificate);
             Answer::Granted {
-                epochs: vec![epoch],
+                grants: vec![(scope, epoch)],
                 has_key,
             }
         }

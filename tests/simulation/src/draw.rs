@@ -63,6 +63,9 @@ impl Scenario {
         if random.bool() {
             add_steps(random, &mut scenario);
         }
+        if random.u8(0..3) > 0 {
+            add_sets(random, &mut scenario);
+        }
         scenario
     }
 }
@@ -266,6 +269,26 @@ fn add_steps(random: &mut Rng, scenario: &mut Scenario) {
         let worker = Target::StepWorker(random.u64(0..=STEP_WORKERS));
         let kind = pick(random, &[FaultKind::Pause, FaultKind::Isolate]);
         scenario.faults.push(kind.of(worker, during(random)));
+    }
+}
+
+/// Makes the workers acquire from overlapping sets, in more sessions than there are scopes.
+fn add_sets(random: &mut Rng, scenario: &mut Scenario) {
+    let work = &mut scenario.work;
+    work.has_sets = true;
+    work.scopes = work.scopes.max(3);
+    work.sessions = (work.scopes + random.u64(1..=3)).div_ceil(scenario.workers);
+    // All scopes are now busy. Hold each for longer, so that a run makes about as many grants.
+    work.hold *= if work.hold < 300 { 3 } else { 2 };
+    // Often pause a worker past its TTL, so that its waits end and its lock delays begin.
+    let ttl = (scenario.commit_time() * 8).max(2_000);
+    if random.bool() && ttl <= 4_000 {
+        scenario.work.ttl = ttl;
+        let worker = Target::Worker(random.u64(0..scenario.workers));
+        let lasts = ttl + random.u64(0..1_500);
+        let at = random.u64(FAULTS.start..FAULTS.end - lasts);
+        let pause = FaultKind::Pause.of(worker, at..at + lasts);
+        scenario.faults.push(pause);
     }
 }
 

@@ -8,14 +8,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use epoch_core::{OpenId, Reason, SessionId};
-use epochd_machine::{Batch, Command, SessionKey};
+use epochd_machine::{Batch, Command, SessionKey, StateEvent, WantedRef};
 
-use crate::Millis;
 use crate::constants::DRIFT;
-use crate::model::{CommitPoint, Model};
+use crate::model::{Choice, CommitPoint, Model};
 use crate::operations::{
-    Answer, Event, Operation, PREFIX, Read, TENANT_MARK, Value, Write, name, tenant_of_token,
+    Answer, Event, Operation, PREFIX, Read, TENANT_MARK, Value, Wanted, Write, name,
+    tenant_of_token,
 };
+use crate::{Millis, sets};
 
 pub(crate) type Outcome = Result<Answer, Reason>;
 
@@ -96,12 +97,22 @@ impl Ledger {
         });
     }
 
-    /// Runs a committed batch that is not void.
-    pub(crate) fn apply(&mut self, index: u64, batch: Batch, at: Millis) -> Result<(), String> {
+    /// Runs a committed batch that is not void. `events` are what a node has made of it.
+    pub(crate) fn apply(
+        &mut self,
+        index: u64,
+        batch: Batch,
+        events: &[StateEvent],
+        at: Millis,
+    ) -> Result<(), String> {
         let wall_ms = batch.wall_ms;
         self.model.advance(wall_ms);
+        self.model.choices = events.iter().filter_map(choice).collect();
         for (command, offset) in batch.commands.into_iter().zip(0..) {
             let is_unclaimed = matches!(&command, Command::Release(release) if release.unclaimed);
+            let unchanged = self
+                .may_be_void(&command, events)
+                .then(|| self.model.clone());
             let Some(write) = Write::of(command, &self.model) else {
                 continue;
             };
@@ -119,6 +130,10 @@ impl Ledger {
                     at,
                 },
             );
+            if let Some(unchanged) = unchanged.filter(|_| outcome.is_ok()) {
+                self.model = unchanged;
+                continue;
+            }
             let is_timer = matches!(
                 write,
                 Write::Expire(_) | Write::EndWait(..) | Write::EndDelay(..)
@@ -126,6 +141,28 @@ impl Ledger {
             self.push(index, at, Some((write, outcome)), is_timer || is_unclaimed);
         }
         Ok(())
+    }
+
+    /// Whether this is a new acquire that names a stored set, and has had no effect. The nodes may
+    /// have forgotten that set. The leader then proposes the acquire again, with the set's names.
+    fn may_be_void(&self, command: &Command, events: &[StateEvent]) -> bool {
+        let Command::Acquire(acquire) = command else {
+            return false;
+        };
+        let id = acquire.request_id;
+        let is_effect = |event: &StateEvent| match event {
+            StateEvent::WaitBegun {
+                session,
+                request_id,
+                ..
+            } => (*session, *request_id) == ((&acquire.session).into(), id),
+            _ => choice(event).is_some_and(|choice| {
+                (choice.session, choice.request) == (acquire.session, id.get())
+            }),
+        };
+        matches!(acquire.wanted, WantedRef::StoredSet(_))
+            && self.model.is_unused(acquire.session, id.get())
+            && !events.iter().any(is_effect)
     }
 
     /// Resets the model to the backup of the state at `index`, as a restore does.
@@ -262,6 +299,10 @@ impl Ledger {
         let answers = self.calls.iter().filter_map(|call| {
             let asked = match &call.operation {
                 Operation::Read(read) => format!("read {}", name(read)),
+                Operation::Write(Write::Acquire {
+                    wanted: Wanted::Any(_),
+                    ..
+                }) => "Acquire of a set".to_owned(),
                 Operation::Write(write) => name(write),
             };
             let (_, outcome) = call.answered.as_ref()?;
@@ -276,6 +317,17 @@ impl Ledger {
         let events = self.watches.iter().flat_map(|watch| &watch.events);
         let events = events.map(|event| format!("event {}", event.kind));
         answers.chain(timers).chain(events).collect()
+    }
+}
+
+fn choice(event: &StateEvent) -> Option<Choice> {
+    match event {
+        StateEvent::Grant(event) if event.scope.as_str().starts_with(PREFIX) => Some(Choice {
+            session: event.who.as_ref()?.1,
+            request: event.request_id?.get(),
+            scope: event.scope.clone(),
+        }),
+        _ => None,
     }
 }
 
@@ -326,7 +378,12 @@ impl Write {
             Command::Acquire(command) => Self::Acquire {
                 session: command.session,
                 request: command.request_id.get(),
-                scope: command.scope,
+                wanted: match command.wanted.one() {
+                    Some(scope) => Wanted::One(scope.clone()),
+                    None => {
+                        Wanted::Any(sets::of_metadata(command.terms.metadata.as_str()).unwrap())
+                    }
+                },
                 lock_delay: command.terms.lock_delay.ms(),
                 waits: !command.wait.is_zero(),
                 reissues: command.reissue,

@@ -22,7 +22,8 @@
 //! | `steps.rs` | An engine whose runs hold a grant across steps, which other processes resume. |
 //! | `one_call.rs` | Workers that repeat the call that opens and acquires, and the check of their epochs. |
 //! | `recording.rs` | What happened in a run, and the checks of the promises. |
-//! | `operations.rs`, `model.rs`, `ledger.rs` | The tenants' calls; what they should do; the comparison. |
+//! | `operations.rs`, `model.rs`, `model/`, `ledger.rs` | The tenants' calls; what they should do; the comparison. |
+//! | `sets.rs`, `queue_order.rs` | The sets of scopes that clients ask for; the check that the queue is fair to all clients. |
 //! | `raft_rules.rs`, `history.rs` | Raft's own invariants; the check of each node's history of grants. |
 #![cfg(test)]
 
@@ -45,11 +46,13 @@ mod outcome;
 mod planted;
 mod probe;
 mod process;
+mod queue_order;
 mod raft_rules;
 mod random;
 mod recording;
 mod restore;
 mod scenario;
+mod sets;
 mod steps;
 mod tenants;
 mod tests;

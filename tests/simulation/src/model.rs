@@ -2,11 +2,15 @@
 //!
 //! The model covers the tenants' sessions and scopes. It enforces no limits, and forgets nothing.
 
+mod queue;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use epoch_core::{Reason, Scope, SessionHash, SessionId};
 
+pub(crate) use self::queue::Choice;
+use self::queue::Wait;
 use crate::Millis;
 use crate::operations::{Answer, Event, Operation, Read, Value, Write};
 
@@ -27,12 +31,15 @@ pub(crate) struct Model {
     now_ms: u64,
     sessions: Vec<Session>,
     scopes: BTreeMap<Scope, ScopeState>,
+    /// All waits, the earliest first.
+    waits: Vec<Wait>,
     records: BTreeMap<Scope, Record>,
     /// The valid tokens, by label.
     tokens: BTreeSet<String>,
     permitted: BTreeSet<String>,
     /// The events since the caller last took them.
     pub(crate) events: Vec<Event>,
+    pub(crate) choices: Vec<Choice>,
 }
 
 #[derive(Debug, Clone)]
@@ -52,7 +59,6 @@ struct ScopeState {
     /// The session and epoch of the earlier grant, if the current grant came from a transfer.
     from: Option<(SessionId, u64)>,
     delayed_until: Option<Millis>,
-    queue: Vec<Claim>,
 }
 
 /// A grant or a wait.
@@ -109,10 +115,10 @@ impl Model {
     /// Ends all sessions, as a restore does. The lock delays of their grants apply.
     pub(crate) fn restore(&mut self) {
         self.sessions.clear();
+        self.waits.clear();
         for scope in self.scopes.values_mut() {
             let delayed = scope.grant.take().filter(|grant| grant.lock_delay > 0);
             scope.delayed_until = scope.delayed_until.or(delayed.map(|_| 0));
-            scope.queue.clear();
         }
     }
 
@@ -126,10 +132,9 @@ impl Model {
             Operation::Write(Write::Acquire {
                 session,
                 request,
-                scope,
                 waits: true,
                 ..
-            }) => self.repeat(*session, *request, scope).transpose(),
+            }) => self.repeat(*session, *request).transpose(),
             Operation::Write(_) => None,
         }
     }
@@ -137,26 +142,30 @@ impl Model {
     fn answer(&self, read: &Read) -> Outcome {
         let unused = ScopeState::default();
         Ok(match read {
-            Read::Scope(scope) => {
-                let scope = self.scopes.get(scope).unwrap_or(&unused);
+            Read::Scope(name) => {
+                let scope = self.scopes.get(name).unwrap_or(&unused);
                 Answer::Scope {
                     held: scope.grant.map(|grant| (scope.epoch, grant.session.hash())),
                     is_delayed: scope.delayed_until.is_some(),
-                    queue: scope.queue.iter().map(|wait| wait.session.hash()).collect(),
+                    queue: self
+                        .queue(name)
+                        .map(|wait| wait.claim.session.hash())
+                        .collect(),
                 }
             }
             Read::Held => Answer::Grants(self.grants(|_| true), Vec::new()),
             Read::Session(id) => {
                 self.session(*id)?;
-                let waits = |scope: &ScopeState| scope.queue.iter().any(|wait| wait.session == *id);
-                let waited = self.scopes.iter().filter(|(_, scope)| waits(scope));
-                let waited = waited.map(|(name, _)| name.clone()).collect();
+                let waits = self.waits.iter().filter(|wait| wait.claim.session == *id);
+                let mut waited: Vec<_> =
+                    waits.map(|wait| wait.wanted.scopes()[0].clone()).collect();
+                waited.sort();
                 Answer::Grants(self.grants(|session| session == *id), waited)
             }
             Read::KeepAlive(id) => self.session(*id).map(|_| Answer::Done(true))?,
             Read::Certify(id, scope, epoch) => {
                 self.grant(*id, scope, *epoch)?;
-                self.granted(*id, vec![*epoch])?
+                self.granted(*id, vec![(scope.clone(), *epoch)])?
             }
             Read::Record(scope) => {
                 let record = self.records.get(scope);
@@ -215,7 +224,7 @@ impl Model {
             Write::Acquire {
                 session,
                 request,
-                scope,
+                wanted,
                 lock_delay,
                 waits,
                 reissues,
@@ -225,20 +234,17 @@ impl Model {
                     request,
                     lock_delay,
                 };
-                self.acquire(&scope, claim, (waits, reissues), place)
+                self.acquire(wanted, claim, (waits, reissues), place)
             }
             Write::AcquireMany {
                 session,
                 request,
                 scopes,
             } => self.acquire_many(session, request, &scopes, place),
-            Write::CancelWait(id, request, scope) => self.cancel_wait(id, request, &scope),
+            Write::CancelWait(id, request, scope) => self.cancel_wait(id, request, scope.is_some()),
             Write::EndWait(id, request) => {
-                let is_this_request =
-                    |claim: &Claim| (claim.session, claim.request) == (id, request);
-                Ok(Answer::Done(
-                    self.end_waits(is_this_request, Reason::WaitExpired),
-                ))
+                let ended = self.end_waits(|wait| wait.is(id, request), Reason::WaitExpired);
+                Ok(Answer::Done(ended))
             }
             Write::EndDelay(scope, epoch) => {
                 let state = self.scope(&scope);
@@ -320,111 +326,14 @@ impl Model {
         grant.ok_or(Reason::EpochSuperseded)
     }
 
-    fn granted(&self, id: SessionId, epochs: Vec<u64>) -> Outcome {
+    fn granted(&self, id: SessionId, grants: Vec<(Scope, u64)>) -> Outcome {
         let has_key = self.session(id)?.has_key;
-        Ok(Answer::Granted { epochs, has_key })
+        Ok(Answer::Granted { grants, has_key })
     }
 
     fn next_epoch(&mut self, scope: &Scope, place: CommitPoint) -> Result<u64, Reason> {
         place.wall_ms.ok_or(Reason::ClockUntrusted)?;
         Ok(self.scope(scope).epoch.max(self.now_ms * 1_024) + 1)
-    }
-
-    /// Returns the answer to a call that repeats a known request id.
-    fn repeat(&self, id: SessionId, request: u64, scope: &Scope) -> Result<Option<Answer>, Reason> {
-        if let Some(why) = self.session(id)?.spent.get(&request) {
-            return Err(*why);
-        }
-        let is_this_request = |claim: &Claim| (claim.session, claim.request) == (id, request);
-        match self.scopes.get(scope) {
-            Some(state) if state.grant.iter().any(is_this_request) => {
-                self.granted(id, vec![state.epoch]).map(Some)
-            }
-            Some(state) if state.queue.iter().any(is_this_request) => Ok(Some(Answer::Waiting)),
-            _ => Ok(None),
-        }
-    }
-
-    fn check_free(&mut self, scope: &Scope, id: SessionId) -> Result<(), Reason> {
-        let scope = self.scope(scope);
-        match scope.grant {
-            Some(grant) if grant.session == id => Err(Reason::AlreadyHeld),
-            _ if scope.queue.iter().any(|wait| wait.session == id) => Err(Reason::AlreadyWaiting),
-            Some(_) => Err(Reason::ScopeHeld),
-            None if scope.delayed_until.is_some() => Err(Reason::LockDelayed),
-            None => Ok(()),
-        }
-    }
-
-    fn acquire(
-        &mut self,
-        scope: &Scope,
-        claim: Claim,
-        how: (bool, bool),
-        place: CommitPoint,
-    ) -> Outcome {
-        let (waits, reissues) = how;
-        self.check_session_permitted(claim.session)?;
-        if let Some(answer) = self.repeat(claim.session, claim.request, scope)? {
-            return Ok(answer);
-        }
-        match self.check_free(scope, claim.session) {
-            Err(Reason::ScopeHeld | Reason::LockDelayed) if waits => {
-                self.scope(scope).queue.push(claim);
-                return Ok(Answer::Waiting);
-            }
-            Err(Reason::AlreadyHeld) if reissues => {}
-            free => free?,
-        }
-        let epoch = self.next_epoch(scope, place)?;
-        self.begin_grant(scope, epoch, claim, "granted");
-        self.granted(claim.session, vec![epoch])
-    }
-
-    fn acquire_many(
-        &mut self,
-        id: SessionId,
-        first: u64,
-        scopes: &[Scope],
-        place: CommitPoint,
-    ) -> Outcome {
-        self.check_session_permitted(id)?;
-        let mut epochs = Vec::new();
-        for (scope, request) in scopes.iter().zip(first..) {
-            if self.repeat(id, request, scope)?.is_some() {
-                epochs.push(self.scope(scope).epoch);
-            }
-        }
-        if epochs.is_empty() {
-            for scope in scopes {
-                self.check_free(scope, id)?;
-                epochs.push(self.next_epoch(scope, place)?);
-            }
-            for ((scope, request), epoch) in scopes.iter().zip(first..).zip(&epochs) {
-                let claim = Claim {
-                    session: id,
-                    request,
-                    lock_delay: 0,
-                };
-                self.begin_grant(scope, *epoch, claim, "granted");
-            }
-        }
-        self.granted(id, epochs)
-    }
-
-    fn cancel_wait(&mut self, id: SessionId, request: u64, scope: &Scope) -> Outcome {
-        self.session(id)?;
-        let known = self.repeat(id, request, scope);
-        if known == Ok(None) {
-            // The acquire may still be on its way, so use up its request id.
-            self.spend(id, request, Reason::WaitCancelled);
-        }
-        let is_this_request = |claim: &Claim| (claim.session, claim.request) == (id, request);
-        let cancelled = self.end_waits(is_this_request, Reason::WaitCancelled);
-        Ok(match known {
-            Ok(Some(Answer::Granted { epochs, .. })) => Answer::Epoch(epochs[0]),
-            _ => Answer::Done(cancelled),
-        })
     }
 
     fn transfer(
@@ -450,16 +359,11 @@ impl Model {
         let target = targets.find(|session| session.id.hash() == to);
         let session = target.ok_or(Reason::TargetExpired)?.id;
         let next = self.next_epoch(scope, place)?;
-        let queue = &mut self.scope(scope).queue;
-        let wait = queue.iter().position(|wait| wait.session == session);
-        let claim = wait.map_or(
-            Claim {
-                session,
-                request: 0,
-                ..grant
-            },
-            |at| queue.remove(at),
-        );
+        let claim = self.answer_by_transfer(scope, session).unwrap_or(Claim {
+            session,
+            request: 0,
+            ..grant
+        });
         self.begin_grant(scope, next, claim, "transferred");
         self.scope(scope).from = Some((id, epoch));
         Ok(Answer::Epoch(next))
@@ -526,18 +430,6 @@ impl Model {
         session.map(|session| session.spent.insert(request, why));
     }
 
-    /// Ends the waits that match `ends`. Returns whether there were any.
-    fn end_waits(&mut self, ends: impl Fn(&Claim) -> bool, why: Reason) -> bool {
-        let mut ended = Vec::new();
-        for scope in self.scopes.values_mut() {
-            ended.extend(scope.queue.extract_if(.., |wait| ends(wait)));
-        }
-        ended
-            .iter()
-            .for_each(|wait| self.spend(wait.session, wait.request, why));
-        !ended.is_empty()
-    }
-
     fn take_grant(&mut self, scope: &Scope) -> Option<Claim> {
         let state = self.scope(scope);
         state.from = None;
@@ -568,22 +460,6 @@ impl Model {
             session: grant.map(|grant| grant.session.hash()),
         };
         self.events.push(event);
-    }
-
-    /// Gives a free scope to its first waiter. If the batch has no wall time, the scope is only
-    /// reserved for that waiter.
-    fn hand_over(&mut self, scope: &Scope, place: CommitPoint) {
-        let next = self.next_epoch(scope, place);
-        let state = self.scope(scope);
-        state.delayed_until = None;
-        match next {
-            _ if state.queue.is_empty() => {}
-            Ok(epoch) => {
-                let first = state.queue.remove(0);
-                self.begin_grant(scope, epoch, first, "granted");
-            }
-            Err(_) => state.delayed_until = Some(0),
-        }
     }
 
     fn end_session(&mut self, id: SessionId, kind: &str, place: CommitPoint) -> bool {

@@ -1,7 +1,7 @@
 //! These types describe calls and their results, so that the tenants, the log and the model can be
 //! compared.
 
-use epoch_core::{OpenId, Scope, SessionHash, SessionId};
+use epoch_core::{OpenId, Scope, ScopeSet, SessionHash, SessionId};
 use uuid::Uuid;
 
 use crate::Millis;
@@ -40,7 +40,7 @@ pub(crate) enum Write {
     Acquire {
         session: SessionId,
         request: u64,
-        scope: Scope,
+        wanted: Wanted,
         lock_delay: Millis,
         waits: bool,
         reissues: bool,
@@ -50,7 +50,8 @@ pub(crate) enum Write {
         request: u64,
         scopes: Vec<Scope>,
     },
-    CancelWait(SessionId, u64, Scope),
+    /// It names no scope if its acquire is for a set.
+    CancelWait(SessionId, u64, Option<Scope>),
     Release(SessionId, Scope, u64),
     Transfer(SessionId, Scope, u64, SessionHash),
     /// A revoke by this tenant. If an epoch is given, the revoke applies only to that epoch.
@@ -78,19 +79,51 @@ pub(crate) enum Write {
     EndDelay(Scope, u64),
 }
 
+/// What an acquire asks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    One(Scope),
+    Any(ScopeSet),
+}
+
+impl Wanted {
+    /// The scopes that would do, in byte order.
+    pub(crate) fn scopes(&self) -> &[Scope] {
+        match self {
+            Self::One(scope) => std::slice::from_ref(scope),
+            Self::Any(set) => set.scopes(),
+        }
+    }
+
+    pub(crate) fn one(&self) -> Option<&Scope> {
+        match self {
+            Self::One(scope) => Some(scope),
+            Self::Any(_) => None,
+        }
+    }
+
+    pub(crate) fn set(&self) -> Option<&ScopeSet> {
+        match self {
+            Self::One(_) => None,
+            Self::Any(set) => Some(set),
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
     /// Whether anything changed.
     Done(bool),
     Opened(SessionId),
-    /// The granted epochs, and whether the certificates name the holder's key.
+    /// The granted scopes with their epochs, and whether the certificates name the holder's key.
     Granted {
-        epochs: Vec<u64>,
+        grants: Vec<(Scope, u64)>,
         has_key: bool,
     },
     /// The acquire is queued. Only the model gives this answer.
     Waiting,
     Epoch(u64),
+    ScopeAndEpoch(Scope, u64),
     Written(u64),
     Replayed(u64),
     Scope {
@@ -98,7 +131,7 @@ pub(crate) enum Answer {
         is_delayed: bool,
         queue: Vec<SessionHash>,
     },
-    /// The held scopes with their epochs, and the scopes that are waited for.
+    /// The held scopes with their epochs, and the first scope that each wait wants.
     Grants(Vec<(Scope, u64)>, Vec<Scope>),
     Record(Option<(Value, u64)>),
     Backup(Vec<(Scope, u64)>, Vec<(Scope, Value)>),

@@ -12,7 +12,7 @@ use crate::scenario::FaultKind::{
     TransferLeader,
 };
 use crate::scenario::Target::{All, Leader, Node, Worker};
-use crate::scenario::{Fault, NEVER, Pace, Scenario};
+use crate::scenario::{Fault, NEVER, Pace, Scenario, Work};
 use crate::world::run;
 
 const DEPOSED: &str = "grants after its successor";
@@ -63,6 +63,20 @@ fn with_steps() -> Scenario {
     }
 }
 
+/// Builds a scenario in which the sessions of one worker acquire from overlapping sets.
+fn with_sets(ends: Millis, sessions: u64, scopes: u64, hold: Millis) -> Scenario {
+    let mut scenario = scenario(ends, []);
+    scenario.workers = 1;
+    scenario.work = Work {
+        sessions,
+        scopes,
+        hold,
+        has_sets: true,
+        ..scenario.work
+    };
+    scenario
+}
+
 fn is_found(bug: Bug, scenario: &Scenario, broken: &str) {
     if let Err(why) = run(scenario, None) {
         panic!("without {bug:?}: {why}");
@@ -86,6 +100,10 @@ bugs! {
     unknown_as_granted: UnknownAsGranted, "P2", scenario(3_000, [Isolate.of(Node(1), 2_000..NEVER)]);
     grant_before_apply: GrantBeforeApply, "P2", scenario(3_000, [Isolate.of(Node(1), 2_000..NEVER)]);
     retry_reissues: RetryReissues, "P3", scenario(7_000, [SlowDisk(1_500).of(All, 2_000..3_000), Kill.of(Node(1), 3_000..NEVER)]);
+    retry_takes_another_scope: RetryTakesAnotherScope, "a retry for a set yielded", Scenario {
+        has_copies: true,
+        ..with_sets(2_800, 6, 16, 400)
+    };
     late_open_acquires: LateOpenAcquires, "a copy of an Open got", with_jobs();
     wrong_position: WrongPosition, "P4", scenario(7_000, [SlowDisk(1_500).of(All, 2_000..3_000), Kill.of(Node(1), 3_000..NEVER)]);
     leader_without_election: LeaderWithoutElection, "leads twice", idle(2_500, [Kill.of(Node(1), 2_000..2_100)]);
@@ -95,6 +113,9 @@ bugs! {
         scenario.work.hold = 40;
         scenario
     };
+
+    set_passed_over: SetPassedOver, "a wait is passed over", with_sets(2_300, 16, 3, 50);
+    set_waits_for_first: SetWaitsForFirst, "a wanted scope is idle", with_sets(1_800, 3, 3, 50);
 
     history_not_flushed: HistoryNotFlushed, "lacks entries", {
         let mut scenario = on_one_scope(4_300, [PowerCut.of(All, 4_100..4_200)]);

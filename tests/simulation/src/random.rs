@@ -33,6 +33,7 @@ const RARE: &[&str] = &[
     "an attempt that is ended",
     "an attempt that is refused",
     "a grant from an Open",
+    "a grant of a set from an Open",
     "a copy of an Open after its close",
     "a late copy of a call",
     "a record write by the Holder",
@@ -43,6 +44,13 @@ const RARE: &[&str] = &[
     "a step that loses its grant",
     "a step that follows to a new epoch",
     "a grant that is released by its handle",
+    "a set's wait ahead of an overlapping set's",
+    "a set's wait ahead of a scope's",
+    "a scope's wait ahead of a set's",
+    "a set's wait that the next leader grants",
+    "a set's wait that is granted after a delay",
+    "a set's wait that is cancelled",
+    "a set's wait that times out",
     "service beside a lasting fault",
     "a lasting outage",
     "Acquire: AlreadyHeld",
@@ -53,9 +61,13 @@ const RARE: &[&str] = &[
     "Acquire: Unauthenticated",
     "Acquire: WaitCancelled",
     "Acquire: WaitExpired",
+    "Acquire of a set: Granted",
+    "Acquire of a set: ScopeHeld",
+    "Acquire of a set: WaitExpired",
     "AcquireMany: Granted",
     "CancelWait: Done",
     "CancelWait: Epoch",
+    "CancelWait: ScopeAndEpoch",
     "Record: Replayed",
     "Record: RequestIdTooOld",
     "Record: RevisionMismatch",
@@ -159,7 +171,9 @@ fn a_seed_repeats_exactly() {
         has_steps: true,
         has_copies: true,
         ..scenarios
-            .find(|scenario| scenario.tenants > 0 && scenario.commit_time() < 20)
+            .find(|scenario| {
+                scenario.tenants > 0 && scenario.work.has_sets && scenario.commit_time() < 20
+            })
             .unwrap()
     };
     let scenario = match std::env::var("EPOCH_SEED") {

@@ -23,6 +23,7 @@ use crate::attempts::Attempts;
 use crate::constants::{FIRST_WALL, INCARNATION, WORK_PREFIX};
 use crate::ledger::Ledger;
 use crate::one_call::{self, OneCallGrants};
+use crate::queue_order::QueueOrder;
 use crate::raft_rules::RaftRules;
 use crate::steps::Steps;
 use crate::writes::Writes;
@@ -62,6 +63,7 @@ thread_local! {
 pub(crate) struct Recording {
     pub(crate) raft: RaftRules,
     pub(crate) ledger: Ledger,
+    pub(crate) queue: QueueOrder,
     pub(crate) attempts: Attempts,
     pub(crate) one_call: OneCallGrants,
     pub(crate) steps: Steps,
@@ -82,6 +84,8 @@ pub(crate) struct Recording {
     pub(crate) compared: BTreeMap<NodeId, usize>,
     /// How often each session has called acquire for a scope.
     pub(crate) acquires: BTreeMap<(SessionHash, Scope), usize>,
+    /// How often each session has called acquire for a set, by the call's metadata.
+    pub(crate) set_acquires: BTreeMap<(SessionHash, String), usize>,
     /// Calls that gave up.
     pub(crate) failed_calls: usize,
     /// Sessions that their workers lost.
@@ -103,6 +107,10 @@ pub(crate) struct Recording {
     hashes: BTreeMap<u64, StateHash>,
     /// The grants that any node has applied, with their log indexes.
     pub(crate) logged: BTreeMap<LoggedGrant, u64>,
+    /// The metadata of those grants that were acquired from a set.
+    from_sets: BTreeMap<LoggedGrant, String>,
+    /// The entries that a node has applied in this step, with their events.
+    entries: Vec<(AppliedEntry, Vec<StateEvent>)>,
     /// A grant that the same session got at two log indexes, if there is one.
     repeated: Option<LoggedGrant>,
     /// Expiries that a node has applied in this step.
@@ -113,6 +121,9 @@ pub(crate) struct Recording {
 pub(crate) fn observe(events: &[StateEvent]) {
     RECORDING.with_borrow_mut(|recording| {
         if let Some(recording) = recording {
+            recording.collect_entries();
+            // A node reports an entry just before its events.
+            recording.entries.last_mut().unwrap().1 = events.to_vec();
             events.iter().for_each(|event| recording.applied(event));
             let ends = |event: &&StateEvent| matches!(event, StateEvent::Grant(event) if event.ended.is_some());
             let ends = events.iter().filter(ends).count();
@@ -131,12 +142,25 @@ impl Recording {
         self.reached.insert(state.to_owned());
     }
 
-    /// Checks an entry that `node` has applied. If `node` is the first to apply it, the model runs
+    fn collect_entries(&mut self) {
+        let entries = AppliedEntry::take_all().into_iter();
+        self.entries
+            .extend(entries.map(|entry| (entry, Vec::new())));
+    }
+
+    /// Returns the entries that were applied since the last call, with their events.
+    pub(crate) fn take_entries(&mut self) -> Vec<(AppliedEntry, Vec<StateEvent>)> {
+        self.collect_entries();
+        std::mem::take(&mut self.entries)
+    }
+
+    /// Checks an entry that `node` has applied. If `node` is the first to apply it, the models run
     /// the entry too.
     pub(crate) fn on_entry(
         &mut self,
         node: NodeId,
         entry: &AppliedEntry,
+        events: &[StateEvent],
         now: Millis,
     ) -> Result<(), String> {
         let is_first = self.raft.on_applied(node, entry.id)?;
@@ -151,13 +175,15 @@ impl Recording {
         if batch.wall_ms.is_none() {
             self.reach("a batch without the time");
         }
-        self.ledger.apply(entry.id.index, batch, now)
+        self.queue.apply(&batch, events)?;
+        self.ledger.apply(entry.id.index, batch, events, now)
     }
 
     /// A new incarnation begins, from the backup at `index`.
     pub(crate) fn on_restore(&mut self, index: u64, now: Millis) {
         self.reach("a restore");
         self.raft = RaftRules::default();
+        self.queue.restore();
         self.ledger.restore(index, now);
     }
 
@@ -168,8 +194,7 @@ impl Recording {
                     && event.scope.as_str().starts_with(one_call::PREFIX) =>
             {
                 let incarnation = self.restored.unwrap_or(INCARNATION);
-                self.one_call
-                    .applied(incarnation, &event.scope, event.epoch);
+                self.one_call.applied(incarnation, event);
             }
             StateEvent::Grant(event) if !event.scope.as_str().starts_with(WORK_PREFIX) => {}
             StateEvent::SessionEnded {
@@ -190,6 +215,10 @@ impl Recording {
                     session: event.who.as_ref().unwrap().1.hash(),
                     request_id: None,
                 };
+                let metadata = event.metadata.as_str();
+                if !metadata.is_empty() {
+                    self.from_sets.insert(grant.clone(), metadata.to_owned());
+                }
                 let index = event.cursor.index;
                 let entry = self.logged.entry(grant.clone());
                 self.has_granted |= matches!(entry, Entry::Vacant(_));
@@ -331,11 +360,21 @@ impl Recording {
     /// Checks promise P3: however often an acquire is retried, it yields at most one grant.
     pub(crate) fn check_retries(&self) -> Result<(), String> {
         let mut left = self.acquires.clone();
+        let mut left_for_sets = self.set_acquires.clone();
         for grant in self.logged.keys() {
-            let calls = left
-                .entry((grant.session, grant.scope.clone()))
-                .or_default();
-            let broken = || format!("P3 exactly one is broken: a retry yielded {grant}");
+            let session = grant.session;
+            let (calls, wanted) = match self.from_sets.get(grant) {
+                Some(set) => (
+                    left_for_sets.entry((session, set.clone())).or_default(),
+                    "a set",
+                ),
+                None => (
+                    left.entry((session, grant.scope.clone())).or_default(),
+                    "a scope",
+                ),
+            };
+            let broken =
+                || format!("P3 exactly one is broken: a retry for {wanted} yielded {grant}");
             *calls = calls.checked_sub(1).ok_or_else(broken)?;
         }
         Ok(())
@@ -351,6 +390,7 @@ impl Recording {
             .for_each(|(_, certificate)| *certificate = Arc::default());
         self.backup = None;
         self.hashes.clear();
+        self.queue = QueueOrder::default();
     }
 
     /// Returns the grants that were requested at `since` or later.

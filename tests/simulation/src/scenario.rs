@@ -18,6 +18,11 @@ pub(crate) struct Work {
     pub(crate) hold: Millis,
     /// The number of scopes that all workers share. With 0, each acquire is for a new scope.
     pub(crate) scopes: u64,
+    /// The number of sessions in which the worker works at once.
+    pub(crate) sessions: u64,
+    /// Whether most acquires are for overlapping sets of the shared scopes. Then `hold` is an
+    /// average, some waits are cancelled, and every second session uses a lock delay.
+    pub(crate) has_sets: bool,
     /// The number of reads that are sent with each acquire. With four or more, the acquire shares a
     /// batch with some of them.
     pub(crate) reads: u64,
@@ -200,6 +205,8 @@ impl Scenario {
                 ttl: 10_000,
                 hold: 0,
                 scopes: 0,
+                sessions: 1,
+                has_sets: false,
                 reads: 0,
                 writes: 0,
                 writes_until: ends,

@@ -16,10 +16,12 @@ use tokio::time::sleep;
 use crate::caller::{ANSWER_WITHIN, Caller};
 use crate::cluster::OPERATOR;
 use crate::ledger::{Outcome, Watch};
-use crate::operations::{Answer, Event, Operation, PREFIX, Read, Value, Write, open_id};
-use crate::{MachineId, Millis, recording};
+use crate::operations::{Answer, Event, Operation, PREFIX, Read, Value, Wanted, Write, open_id};
+use crate::{MachineId, Millis, recording, sets};
 
 const TENANTS: [&str; 2] = ["ann", "bob"];
+/// The number of scopes that all tenants share.
+const SCOPES: u8 = 3;
 /// With this many records of 4 KiB, an append is large enough to use the bulk connection.
 pub(crate) const BURST: usize = 24;
 /// How long a client sleeps in `doze`. It is longer than the time within which a session must claim
@@ -69,7 +71,7 @@ async fn pause(longest: Millis) {
 }
 
 fn any_scope() -> Scope {
-    Scope::parse(&format!("{PREFIX}{}", fastrand::u8(0..3))).unwrap()
+    Scope::parse(&format!("{PREFIX}{}", fastrand::u8(0..SCOPES))).unwrap()
 }
 
 /// One client of a tenant.
@@ -210,7 +212,7 @@ impl Tenant {
             Operation::Write(Write::Acquire {
                 session,
                 request: self.count(1),
-                scope: scope.clone(),
+                wanted: Wanted::One(scope.clone()),
                 lock_delay: 0,
                 waits: true,
                 reissues: false,
@@ -227,15 +229,7 @@ impl Tenant {
 
     fn learn(&mut self, operation: Operation, answer: Answer) {
         match (operation, answer) {
-            (Operation::Write(Write::Acquire { scope, .. }), Answer::Granted { epochs, .. }) => {
-                self.grants.push((scope, epochs[0]));
-            }
-            (
-                Operation::Write(Write::AcquireMany { scopes, .. }),
-                Answer::Granted { epochs, .. },
-            ) => {
-                self.grants.extend(scopes.into_iter().zip(epochs));
-            }
+            (Operation::Write(_), Answer::Granted { grants, .. }) => self.grants.extend(grants),
             (Operation::Read(Read::Session(_)), Answer::Grants(grants, _)) => self.grants = grants,
             (_, Answer::Written(revision) | Answer::Record(Some((_, revision)))) => {
                 self.revision = revision
@@ -250,13 +244,17 @@ impl Tenant {
     }
 
     fn acquire(&mut self, session: SessionId) -> Write {
+        let wanted = match fastrand::u8(0..5) {
+            0 | 1 => Wanted::Any(sets::draw(PREFIX, SCOPES.into())),
+            _ => Wanted::One(any_scope()),
+        };
         Write::Acquire {
             session,
             request: self.count(1),
-            scope: any_scope(),
             lock_delay: if one_in(3) { 1_200 } else { 0 },
             waits: fastrand::bool(),
-            reissues: one_in(3),
+            reissues: wanted.one().is_some() && one_in(3),
+            wanted,
         }
     }
 
@@ -314,16 +312,16 @@ impl Tenant {
         }
     }
 
-    fn last_acquire(&self, id: SessionId) -> Option<(u64, Scope)> {
+    fn last_acquire(&self, id: SessionId) -> Option<(u64, Option<Scope>)> {
         recording::with(|recording| {
             let mut calls = recording.ledger.calls.iter().rev();
             calls.find_map(|call| match &call.operation {
                 Operation::Write(Write::Acquire {
                     session,
                     request,
-                    scope,
+                    wanted,
                     ..
-                }) if *session == id => Some((*request, scope.clone())),
+                }) if *session == id => Some((*request, wanted.one().cloned())),
                 _ => None,
             })
         })

@@ -13,16 +13,20 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use crate::Millis;
 use crate::caller::Caller;
 use crate::cluster::{OPERATOR, addresses};
 use crate::constants::WORK_PREFIX;
 use crate::network::Network;
+use crate::operations::Wanted;
 use crate::recording::{self, Receipt, Release};
 use crate::scenario::Work;
 use crate::writers::write_records;
+use crate::{MachineId, Millis, sets};
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// How long an acquire may queue.
+const WAIT: Duration = Duration::from_secs(2);
+const LOCK_DELAY: Duration = Duration::from_millis(500);
 /// How far the clock of a worker's second process is ahead.
 const HELPER_AHEAD: [Millis; 2] = [0, 5_000];
 
@@ -53,17 +57,34 @@ fn connect_ahead(caller: &Caller, ahead: Millis) -> Client {
     Client::connect((0..nodes).map(endpoint), options).unwrap()
 }
 
-/// Works in one session after another, forever.
+/// Works in `work.sessions` sessions at once, forever.
 pub(crate) async fn work(caller: Caller, work: Work) {
     let client = connect(&caller);
     let helper = connect_ahead(&caller, HELPER_AHEAD[usize::from(caller.machine % 2 == 1)]);
-    let Caller {
-        network, machine, ..
-    } = caller;
+    let slots = (1..=work.sessions).map(|slot| {
+        work_in_slot(
+            &caller.network,
+            [&client, &helper],
+            (caller.machine, slot),
+            work,
+        )
+    });
+    join_all(slots).await;
+}
+
+/// Works in one session after another, forever.
+async fn work_in_slot(
+    network: &Network,
+    [client, helper]: [&Client; 2],
+    (machine, slot): (MachineId, u64),
+    work: Work,
+) {
+    let has_lock_delay = work.has_sets && (machine + slot).is_multiple_of(2);
+    let lock_delay = LOCK_DELAY * u32::from(has_lock_delay);
     let holder: Holder = format!("{OPERATOR}/{machine}").parse().unwrap();
     // Always use the same open id, as a restarted worker does, so that the worker resumes its old
     // session if the cluster has not ended it yet.
-    let open_id = OpenId(Uuid::from_u64_pair(machine, 1));
+    let open_id = OpenId(Uuid::from_u64_pair(machine, slot));
     loop {
         let options = OpenOptions::new(Duration::from_millis(work.ttl));
         let Ok(session) = client.resume_session(open_id, &holder, options).await else {
@@ -82,7 +103,7 @@ pub(crate) async fn work(caller: Caller, work: Work) {
             ))
             .await;
             while network.now() < work.until {
-                if take_a_scope(&network, [&client, &helper], &session, work)
+                if take_a_scope(network, [client, helper], &session, lock_delay, work)
                     .await
                     .is_err()
                 {
@@ -106,39 +127,87 @@ pub(crate) async fn work(caller: Caller, work: Work) {
     }
 }
 
+/// Draws what an acquire asks for, and how long it may wait.
+fn draw_acquire(work: Work) -> (Wanted, Duration) {
+    let scope = |name: u64| Wanted::One(Scope::parse(&format!("{WORK_PREFIX}{name}")).unwrap());
+    match work.scopes {
+        0 => (scope(fastrand::u64(..)), Duration::ZERO),
+        shared if work.has_sets => {
+            let wanted = match fastrand::u8(0..3) {
+                0 => scope(fastrand::u64(0..shared)),
+                _ => Wanted::Any(sets::draw(WORK_PREFIX, shared)),
+            };
+            (wanted, WAIT * u32::from(fastrand::u8(0..6) > 0))
+        }
+        shared => (
+            scope(fastrand::u64(0..shared)),
+            WAIT * u32::from(fastrand::u64(0..2) == 1),
+        ),
+    }
+}
+
+/// Counts the call, and makes it.
+async fn acquire(
+    session: &Session,
+    wanted: &Wanted,
+    wait: Duration,
+    lock_delay: Duration,
+) -> Result<Grant, Error> {
+    let hash = session.hash();
+    match wanted {
+        Wanted::One(scope) => {
+            let key = (hash, scope.clone());
+            recording::with(|recording| *recording.acquires.entry(key).or_default() += 1);
+            let request = session.request(scope).wait(wait);
+            Box::pin(request.lock_delay(lock_delay).send()).await
+        }
+        Wanted::Any(set) => {
+            let metadata = sets::metadata(set);
+            let key = (hash, metadata.clone());
+            recording::with(|recording| *recording.set_acquires.entry(key).or_default() += 1);
+            let request = session.request_any(set).metadata(metadata).wait(wait);
+            Box::pin(request.lock_delay(lock_delay).send()).await
+        }
+    }
+}
+
 async fn take_a_scope(
     network: &Network,
     [client, helper]: [&Client; 2],
     session: &Session,
+    lock_delay: Duration,
     work: Work,
 ) -> Result<(), Error> {
-    let (name, wait) = match work.scopes {
-        0 => (fastrand::u64(..), 0),
-        shared => (fastrand::u64(0..shared), fastrand::u64(0..2) * 2_000),
-    };
-    let scope = Scope::parse(&format!("{WORK_PREFIX}{name}")).unwrap();
+    let (wanted, wait) = draw_acquire(work);
+    let is_cancelled = work.has_sets && !wait.is_zero() && fastrand::u8(0..6) == 0;
     let sent = network.now();
-    let hash = session.hash();
-    recording::with(|recording| *recording.acquires.entry((hash, scope.clone())).or_default() += 1);
-    let request = session.request(&scope).wait(Duration::from_millis(wait));
     let reading = async {
         let get = v1::GetRequest {
-            scope: scope.to_string(),
+            scope: wanted.scopes()[0].to_string(),
             queue_limit: 0,
         };
         join_all((0..work.reads).map(|_| client.get(get.clone()))).await;
-        std::future::pending().await
+        match is_cancelled {
+            true => sleep(Duration::from_millis(fastrand::u64(1..=work.hold + 1))).await,
+            false => std::future::pending().await,
+        }
     };
     let grant = tokio::select! {
         biased;
-        never = reading => never,
-        grant = request.send() => grant?,
+        // The library cancels the dropped wait, and releases its grant if that came first.
+        () = reading => return Ok(()),
+        grant = acquire(session, &wanted, wait, lock_delay) => grant?,
     };
     record_acquired(network, &grant, sent);
     if work.writes > 0 {
         write_records(network, &grant, helper, work).await;
     }
-    sleep(Duration::from_millis(work.hold)).await;
+    // With equal holds, the sessions would free all scopes of a set in the same entry.
+    let hold = match work.has_sets {
+        true => fastrand::u64(0..=work.hold * 2),
+        false => work.hold,
+    };
+    sleep(Duration::from_millis(hold)).await;
     match work.scopes {
         0 => grant.keep(),
         _ => {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use epoch_core::{NodeId, VerifyingKey};
 use epoch_lab::planted::Bug;
-use epochd_consensus::{AppliedEntry, Inspection};
+use epochd_consensus::Inspection;
 use epochd_node::bootstrap::BootstrapFile;
 use epochd_store::SimFs;
 use parking_lot::Mutex;
@@ -66,6 +66,10 @@ pub(crate) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<Recording, St
         recording.check_certificates(&verifier, scenario.has_rollback())?;
         recording.ledger.check(scenario.work.ttl)?;
         recording.reached.extend(recording.ledger.reached());
+        let of_queue = recording.queue.reached.iter();
+        recording
+            .reached
+            .extend(of_queue.map(|state| (*state).to_owned()));
         fetched?;
         for (id, machine) in world
             .nodes
@@ -163,7 +167,7 @@ impl<'a> World<'a> {
         }
         if scenario.has_jobs {
             world.add_client(|caller| jobs::deliver(caller, until));
-            world.add_client(|caller| one_call::work(caller, until));
+            world.add_client(|caller| one_call::work(caller, scenario.work.has_sets, until));
         }
         if scenario.has_copies {
             world.network.links().copied = FIRST_WORKER..FIRST_WORKER + scenario.workers;
@@ -280,11 +284,9 @@ impl<'a> World<'a> {
         };
         let stepped =
             tracing::error_span!("node", id).in_scope(|| process.step(now, scenario.slack));
-        for entry in AppliedEntry::take_all()
-            .iter()
-            .filter(|_| !scenario.may_forget())
-        {
-            recording::with(|recording| recording.on_entry(id, entry, now))?;
+        let entries = recording::with(Recording::take_entries);
+        for (entry, events) in entries.iter().filter(|_| !scenario.may_forget()) {
+            recording::with(|recording| recording.on_entry(id, entry, events, now))?;
         }
         let has_stopped = match stepped {
             Ok(false) => return Ok(()),

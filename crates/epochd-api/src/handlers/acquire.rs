@@ -56,6 +56,8 @@ impl Api {
         if let Some(seen) = &request.seen {
             Box::pin(self.look_for_rollback(wanted.first(), seen)).await?;
         }
+        let wanted = epochd_consensus::plant!(SetPassedOver, wanted => crate::planted::shorten(wanted, &session, request_id, &self.node));
+        let wanted = epochd_consensus::plant!(SetWaitsForFirst, wanted => Wanted::One(wanted.first().clone()));
         let acquire = Acquire {
             wanted: self.node.state.read().refer_to(&wanted),
             session,
@@ -65,6 +67,7 @@ impl Api {
             reissue: request.reissue,
         };
         let acquire = epochd_consensus::plant!(RetryReissues, acquire => crate::planted::retry(acquire, &self.node));
+        let acquire = epochd_consensus::plant!(RetryTakesAnotherScope, acquire => crate::planted::retry_of_set(acquire, &self.node));
         let scope = acquire.wanted.one().cloned();
         let grant = match (self.grant_or_wait(acquire, wanted).await, scope) {
             (Err(error), Some(scope)) => return Err(self.name_holder(error, &scope)),
