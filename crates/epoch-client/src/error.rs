@@ -161,8 +161,8 @@ impl Error {
         matches!(self.detail.as_deref(), Some(RefusalDetail::Field(field)) if field == name)
     }
 
-    /// For `SCOPE_HELD`, the scope's holder. `None` if the caller may not read the scope, or has
-    /// asked for any one of a set.
+    /// For `SCOPE_HELD` and `WAIT_EXPIRED`, the scope's holder. `None` if the caller may not read the
+    /// scope, or has asked for any one of a set.
     #[must_use]
     pub fn holder(&self) -> Option<&Holder> {
         match self.detail.as_deref()? {

@@ -155,7 +155,7 @@ def test_a_task_whose_handle_nobody_resumes_in_time_goes_on_from_its_notes(
     assert platform.sql("SELECT task FROM handover") == []
 
 
-def test_a_standby_that_is_paused_past_its_ttl_queues_again(
+def test_a_scheduler_that_is_paused_past_its_ttl_queues_again(
     platform: Server, workers: Workers
 ) -> None:
     with epochd.connect() as client:
@@ -168,6 +168,11 @@ def test_a_standby_that_is_paused_past_its_ttl_queues_again(
             standby.process.send_signal(signal.SIGCONT)
             until(lambda: client.get("scheduler").waiting == 1)
         assert client.get("scheduler").holder == "standby"
+        # It also stands by again after a pause as the leader, although no task changes.
+        standby.process.send_signal(signal.SIGSTOP)
+        with client.grant("scheduler", wait="1m"):
+            standby.process.send_signal(signal.SIGCONT)
+            until(lambda: client.get("scheduler").waiting == 1)
 
 
 def test_a_watch_sees_each_change_once_across_a_killed_leader_and_reports_a_restore(

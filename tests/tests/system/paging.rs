@@ -59,6 +59,7 @@ const READERS: &[(&str, &str)] = &[
     ("rust audit", "team"),
     ("rust Session::grants", "own/2"),
     ("rust Session::waits", "job/3"),
+    ("python [it.scope for it in client.list('job/')]", LAST),
     ("python client.list_records('job/')", "job/4"),
     ("python asyncio.run(client.alist_records('job/'))", "job/4"),
     ("typescript list", LAST),

@@ -41,7 +41,7 @@ pub(crate) fn to_error(status: &Status) -> Error {
             let detail = overtaken.map(RefusalDetail::Overtaken);
             Error::refused(reason, status.message()).with_detail(detail)
         }
-        (Some(reason @ Reason::ScopeHeld), _) => {
+        (Some(reason @ (Reason::ScopeHeld | Reason::WaitExpired)), _) => {
             let holder =
                 epoch_proto::detail_of(status, "holder").and_then(|name| name.parse().ok());
             Error::refused(reason, status.message()).with_detail(holder.map(RefusalDetail::Holder))

@@ -270,7 +270,8 @@ def _explained_for_all(leases: list[Lease], held: ScopeHeld) -> ScopeHeld:
     next_step = "try again later"
     if kept := next(filter(_is_kept, leases), None):
         next_step = f"commit the open transaction for which {kept.arguments.scope!r} is kept"
-    return ScopeHeld(f"{held.detail['message']}; no scope was acquired; {next_step}", held.detail)
+    cause = str(held.detail["message"]).removesuffix("; try again later")
+    return ScopeHeld(f"{cause}; no scope was acquired; {next_step}", held.detail)
 
 
 def _is_kept(lease: Lease) -> bool:

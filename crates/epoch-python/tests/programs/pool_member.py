@@ -5,6 +5,7 @@ The arguments are the role, the name, the database's URL, and the numbers of tas
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import logging
 import random
@@ -28,7 +29,7 @@ def agent(prompt: str, notes: list[str], sandbox: epochd.Grant) -> tuple[str, bo
 
 
 if role == "scheduler":
-    pool.schedule(name, url, {id: str(id) for id in range(tasks)})
+    asyncio.run(pool.schedule(name, url, {id: str(id) for id in range(tasks)}))
 else:
     host = pool.Host(name, url, [f"sandboxes/{number}" for number in range(4)], agent)
     signal.signal(signal.SIGTERM, host.drain)

@@ -24,6 +24,9 @@ impl Api {
         self.require(Feature::STEPS, rpcs::RESUME, target).await?;
         forward_unless_leader!(self, request);
         self.admit_in(&resume.session, rpcs::RESUME, target)?;
+        if let Some(holder) = &resume.holder {
+            self.readmit(rpcs::RESUME, AccessTarget::Holder(holder))?;
+        }
         self.node.check_signer_reachable()?;
         let grant = if request.follow {
             self.confirm_read(rpcs::RESUME, target).await?;

@@ -29,22 +29,21 @@ TAKE_OFFER = """DELETE FROM handover
 log = logging.getLogger("pool")
 
 
-def schedule(name: str, url: str, prompts: Mapping[int, str]) -> None:
+async def schedule(name: str, url: str, prompts: Mapping[int, str]) -> None:
     """Stands by until it is elected. Then enqueues tasks, and wakes the hosts if one is freed."""
     client = epochd.connect(holder=name)
     while True:
         try:
-            with (
-                client.grant("scheduler", wait="forever") as lead,
+            async with (
+                client.grant("scheduler", wait="forever"),
                 client.watch(prefix="tasks/") as events,
-                psycopg.connect(url, autocommit=True) as db,
+                await psycopg.AsyncConnection.connect(url, autocommit=True) as db,
             ):
-                db.cursor().executemany(ENQUEUE, prompts.items())
-                db.execute("NOTIFY work")  # for what was freed before the watch began
-                for event in events:
-                    lead.check()
+                await db.cursor().executemany(ENQUEUE, prompts.items())
+                await db.execute("NOTIFY work")  # for what was freed before the watch began
+                async for event in events:
                     if event.ended:
-                        db.execute("NOTIFY work")
+                        await db.execute("NOTIFY work")
         except (epochd.GrantLost, epochd.EventsMissed, epochd.Unavailable) as error:
             log.warning("standing by again: %s", error)
 

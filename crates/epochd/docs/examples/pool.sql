@@ -16,6 +16,6 @@ CREATE FUNCTION wake_hosts() RETURNS trigger LANGUAGE plpgsql
 CREATE TRIGGER wake_hosts AFTER INSERT ON task EXECUTE FUNCTION wake_hosts();
 CREATE TRIGGER wake_hosts AFTER INSERT ON handover EXECUTE FUNCTION wake_hosts();
 
-GRANT INSERT ON task TO scheduler;
+GRANT SELECT, INSERT ON task TO scheduler;
 GRANT SELECT, UPDATE ON task TO host;
 GRANT SELECT, INSERT, UPDATE, DELETE ON handover TO host;

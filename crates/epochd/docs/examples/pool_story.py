@@ -6,6 +6,7 @@ story's processes.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import signal
@@ -33,7 +34,7 @@ def play(role: str, name: str) -> None:
     logging.basicConfig(stream=sys.stdout)
     url = make_conninfo(URL, user=role)
     if role == "scheduler":
-        pool.schedule(name, url, {1: "write the report"})
+        asyncio.run(pool.schedule(name, url, {1: "write the report"}))
     else:
         host = pool.Host(name, url, ["sandboxes/1", "sandboxes/2"], agent)
         signal.signal(signal.SIGTERM, host.drain)

@@ -152,8 +152,7 @@ pub(crate) fn all() -> Vec<Sample> {
     ]);
     all.push(git_fence());
     all.extend(pins());
-    all.push(sample("scope_set", "valid-unsorted", "pool/\né2\nè1\né2"));
-    all.push(sample("scope_set", "refused-empty", "pool/"));
+    all.extend(scope_sets());
     all.extend(batches());
     all.extend(history::all());
     all.extend(requests::all());
@@ -507,6 +506,13 @@ fn git_fence() -> Sample {
     );
     let id = Uuid::nil().to_string();
     sample("git_fence", "valid-tag", message.replace("ID", &id))
+}
+
+fn scope_sets() -> [Sample; 2] {
+    [
+        sample("scope_set", "valid-unsorted", "pool/\né2\nè1\né2"),
+        sample("scope_set", "refused-empty", "pool/"),
+    ]
 }
 
 fn pins() -> [Sample; 2] {
