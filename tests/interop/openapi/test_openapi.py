@@ -111,7 +111,7 @@ def work(node):
     events, losses = node("EpochService_Watch"), node("SessionService_Losses", **of_b)
     of_many = node("SessionService_LossesOfMany", session_ids=[b["session_id"]])
     node("SessionService_KeepAliveMany", keepalives=[in_a, {"session_id": "malformed"}])
-    grant = node("EpochService_Acquire", {"metadata": "m"}, scope="7", request_id=1, **in_a)
+    grant = node("EpochService_Acquire", {"scope": "7", "metadata": "m"}, request_id=1, **in_a)
     held = {"scope": "7", "epoch": grant["epoch"], **in_a}
     node("EpochService_Certify", **held)
     node("RecordService_Put", {"ttl": "1h"}, value="-_8", **held)
@@ -130,7 +130,8 @@ def work(node):
     assert node.refused("EpochService_Revoke", **{"7": 0})["field"] == "7"
     grant = node("EpochService_AcquireMany", scopes=["x", "y"], request_id=3, **in_a)["grants"][0]
     node("EpochService_Release", scope="x", epoch=grant["epoch"], **in_a)
-    node("EpochService_CancelWait", scope="x", request_id=9, **in_a)
+    node("EpochService_Acquire", {"any_of": {"names": ["x", "y"]}}, request_id=9, **in_a)
+    assert node("EpochService_CancelWait", request_id=9, **in_a)["scope"] == "x"
     node("EpochService_Revoke", scope="7")
     node("SessionService_Close", **of_b)
     node("TaskService_Get", task="job")

@@ -143,7 +143,8 @@ async fn a_stored_cluster_of_format_3_moves_as_a_whole_and_loses_nothing() -> Re
     let status = client.cluster().await?;
     assert_eq!(status["incarnation"], stored["incarnation"]);
     assert_eq!(status["format"], 5);
-    assert_eq!(Value::from(client.scopes("", 100).await?), list["scopes"]);
+    let expected = crate::stored_formats::listed_today(&list)?;
+    assert_eq!(Value::from(client.scopes("", 100).await?), expected);
     cluster.stop_and_compare().await
 }
 

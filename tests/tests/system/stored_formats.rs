@@ -32,6 +32,15 @@ use crate::history::grants;
 
 const SCOPE: &str = "reports/note";
 
+/// Returns the scopes of a sample's list as a node lists them today: with the time of each grant.
+pub(crate) fn listed_today(list: &Value) -> Result<Value> {
+    let mut scopes = array(list, "scopes")?.clone();
+    for scope in &mut scopes {
+        scope["granted_ms"] = epoch_core::epoch_time::ms_of(number(scope, "epoch")?).into();
+    }
+    Ok(scopes.into())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_folders_the_backup_and_the_fences_of_formats_1_to_3_open_whole() -> Result<()> {
     // Open the samples one after another, because they have the same addresses.
@@ -136,7 +145,7 @@ async fn open_sample(format: u8) -> Result<()> {
     let client = cluster.client(2)?;
     assert_eq!(
         Value::from(client.scopes("", 100).await?),
-        read("list.json")?["scopes"]
+        listed_today(&read("list.json")?)?
     );
     let record = client.get("/v1/record", &[("scope", SCOPE)]).await?.ok()?;
     // The value is "checkpoint 41" in base64.

@@ -1,6 +1,6 @@
 //! Resuming a run's grant for one of its steps.
 
-use epoch_core::{AttemptNumber, GrantHandle, Holder, StepNumber};
+use epoch_core::{AttemptNumber, GrantHandle, Holder, Reason, StepNumber};
 use epoch_proto::v1;
 use epochd_consensus::plant;
 use epochd_machine::commands::{GivenUp, Resume};
@@ -24,15 +24,20 @@ impl Api {
         self.require(Feature::STEPS, rpcs::RESUME, target).await?;
         forward_unless_leader!(self, request);
         self.admit_in(&resume.session, rpcs::RESUME, target)?;
-        if let Some(holder) = &resume.holder {
-            self.readmit(rpcs::RESUME, AccessTarget::Holder(holder))?;
-        }
         self.node.check_signer_reachable()?;
         let grant = if request.follow {
             self.confirm_read(rpcs::RESUME, target).await?;
             self.node.state.read().running_step(&resume)?
         } else {
-            match self.propose(resume.clone()).await? {
+            let resumed = self.propose(resume.clone()).await;
+            // If the holder's name was denied, say how to name it. Checking that first would tell
+            // another principal's session from one that does not exist.
+            if let (Err(error), Some(holder)) = (&resumed, &resume.holder)
+                && error.reason == Reason::PermissionDenied
+            {
+                self.readmit(rpcs::RESUME, AccessTarget::Holder(holder))?;
+            }
+            match resumed? {
                 Outcome::Resumed { grant, .. } | Outcome::Granted { grant, .. } => grant,
                 other => return Err(unexpected(&other)),
             }

@@ -142,6 +142,7 @@ fn beyond_the_proto() -> Value {
                 "detail": detail,
                 "field": {"type": "string", "description": "The field of the request that is at fault."},
                 "scope": {"type": "string", "description": "The scope that AcquireMany could not get."},
+                "holder": {"type": "string", "description": "Who holds the scope, if the caller may read it."},
                 "epoch": {"type": "integer", "format": "int64", "description": "The epoch in question."},
                 "attempt": {"type": "integer", "format": "int64", "description": "The task's highest attempt."},
             },
