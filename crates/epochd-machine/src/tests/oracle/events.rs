@@ -104,9 +104,11 @@ impl EventModel {
                 ..
             } => {
                 let taken = wanted.scopes().iter().all(|scope| self.is_taken(scope));
-                ensure!(taken, "the scope is free");
                 let mut same = self.waits.iter().filter(|wait| wait.2 == *wanted);
                 let is_set = matches!(wanted, Wanted::Any(_));
+                // A set with waits can have a free scope once the epochs are exhausted.
+                let joins_others = is_set && same.clone().next().is_some();
+                ensure!(taken || joins_others, "the scope is free");
                 ensure!(
                     is_set || same.all(|wait| wait.0 != *session),
                     "it waits twice"

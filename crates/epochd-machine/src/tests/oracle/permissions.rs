@@ -48,7 +48,8 @@ impl PermissionModel {
         let mut attempts = super::tasks::RunningAttempts::of(step.before);
         for (command, outcome) in step.results() {
             let denied = *outcome == Outcome::Refused(CommandError::PermissionDenied);
-            let as_predicted = denied != self.allows(command);
+            // The permission for an unknown set is checked when it is proposed again with its names.
+            let as_predicted = *outcome == Outcome::SetUnknown || denied != self.allows(command);
             ensure!(as_predicted, "{command:?} got {outcome:?} with {self:?}");
             if let Command::Transfer(Transfer { scope, to, .. }) = command
                 && let Outcome::Transferred { new: true, .. } = outcome
