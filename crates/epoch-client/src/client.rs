@@ -1,5 +1,6 @@
 //! The client of one cluster.
 
+mod acquire;
 mod pages;
 mod record_order;
 mod replacement;

@@ -1,4 +1,4 @@
-//! One method of [`Client`] for each RPC, except Watch and the paged lists. Most are a row of
+//! One method of [`Client`] for each RPC, except Acquire, Watch and the paged lists. Most are a row of
 //! `unary_rpcs!`.
 
 use std::time::Duration;
@@ -10,7 +10,6 @@ use epoch_proto::v1::cluster_service_client::ClusterServiceClient;
 use epoch_proto::v1::session_service_client::SessionServiceClient;
 use epoch_proto::v1::{KeepAliveRequest, KeepAliveResponse};
 use epoch_proto::{CALL_ID_PREFIX, duration, v1};
-use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -18,12 +17,12 @@ use tonic::{Request, Response, Status, Streaming};
 use uuid::Uuid;
 
 use super::Client;
-use crate::error::{Error, ErrorKind};
+use super::acquire::explain_dropped_set;
+use crate::error::Error;
 use crate::session_state::grant::WriteTurn;
 use crate::session_state::lease::LocalLease;
 use crate::transport::batch::TryPath;
 use crate::transport::channel::Channel;
-use crate::transport::retry::RESTART_PAUSE;
 use crate::transport::status::{LEADER_KEY, to_error};
 use crate::transport::tries::CallEffect::{self, Once, Read, Repeatable};
 use crate::transport::unary::CallTerms;
@@ -35,8 +34,6 @@ const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
 const ISSUER_WAIT: Duration = Duration::from_secs(12);
 /// How long a node may take to snapshot the largest state, before the first byte of a backup.
 const BACKUP_WAIT: Duration = Duration::from_secs(600);
-/// The longest wait that a node accepts.
-const WAIT_MS_MAX: u64 = 24 * 3_600 * 1_000;
 
 impl Client {
     /// Sends a request with retries, never in a batch. A node may hold it for up to `wait`.
@@ -225,7 +222,7 @@ impl Client {
     /// try opens the same session.
     ///
     /// # Errors
-    /// [`ErrorKind::Usage`] if `open_id` is not a UUID, or is a
+    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if `open_id` is not a UUID, or is a
     /// placeholder such as all zeros: two programs would share one session.
     pub async fn open(&self, mut request: v1::OpenRequest) -> Result<v1::Session, Error> {
         match &request.open_id {
@@ -277,88 +274,6 @@ impl Client {
         let ttl_ms = answer.ttl.as_ref().and_then(duration::to_ms);
         let ttl_ms = ttl_ms.ok_or_else(|| Error::malformed("KeepAlive", WireError::NoTtl))?;
         Ok(LocalLease::new(sent_ms, ttl_ms))
-    }
-
-    /// Acquires a scope, or any one of a set, for a session, or waits for it. A repeat with the same
-    /// request id is the same acquire, and keeps its place in the queue.
-    ///
-    /// The call may take as long as the wait plus the usual deadline.
-    ///
-    /// # Errors
-    /// `SCOPE_HELD` if another session holds the scope. `WAIT_EXPIRED` if the scope stayed held for
-    /// the whole wait.
-    pub async fn acquire(&self, request: v1::AcquireRequest) -> Result<v1::Grant, Error> {
-        // Treat a malformed wait as zero here: the node refuses it anyway.
-        let wait_ms = request.wait.as_ref().and_then(duration::to_ms);
-        let wait = Duration::from_millis(wait_ms.unwrap_or(0));
-        let request = EncodedAcquire::new(request);
-        let encode = |left: Duration| match wait.is_zero() {
-            true => request.fields.clone(),
-            // Wait at least 1 ms: a retry without a wait would cancel the queued wait.
-            false => request.with_wait(duration::ceil_ms(left).max(1)),
-        };
-        self.send_acquire(&request, wait, &encode).await
-    }
-
-    /// Like [`Client::acquire`], but waits without a limit, whatever the request's `wait` is. The
-    /// call outlasts an outage of the cluster, unless this client has never reached the cluster.
-    ///
-    /// # Errors
-    /// `WAIT_EXPIRED` if the cluster has given the wait up, because this client was cut off for
-    /// over 10 s. Wait again with a new request id.
-    pub async fn acquire_without_limit(
-        &self,
-        mut request: v1::AcquireRequest,
-    ) -> Result<v1::Grant, Error> {
-        request.wait = None;
-        let request = EncodedAcquire::new(request);
-        // The transport repeats a waiting call every 40 s, and each repeat restarts the node's timer.
-        let encode = |_left| request.with_wait(WAIT_MS_MAX);
-        if self.transport().pool().home().is_none() {
-            // Report a wrong address, instead of waiting for it.
-            let reached = self.who_am_i(v1::WhoAmIRequest {}).await;
-            if let Err(error) = reached
-                && matches!(error.kind(), ErrorKind::Unavailable(_))
-                && !self.is_outage(&error)
-            {
-                return Err(error);
-            }
-        }
-        let mut is_unknown = false;
-        loop {
-            let error = match self.send_acquire(&request, Duration::MAX, &encode).await {
-                Ok(grant) => return Ok(grant),
-                Err(error) => error,
-            };
-            is_unknown |= error.outcome_unknown();
-            if !self.is_outage(&error) {
-                return Err(error.with_outcome_unknown(is_unknown));
-            }
-            tokio::time::sleep(RESTART_PAUSE).await;
-        }
-    }
-
-    async fn send_acquire(
-        &self,
-        request: &EncodedAcquire,
-        wait: Duration,
-        encode: &(dyn Fn(Duration) -> Vec<u8> + Sync),
-    ) -> Result<v1::Grant, Error> {
-        let terms = CallTerms {
-            effect: Repeatable,
-            wait,
-            batch_method: Some(v1::AcquireRequest::METHOD),
-        };
-        let granted = self.transport().unary::<v1::AcquireRequest>(terms, encode);
-        let explain = |error| explain_dropped_set(error, request.is_of_set);
-        granted.await.map_err(explain)
-    }
-
-    /// Whether `error` means that a cluster which this client has reached before does not serve
-    /// now. If no node has ever answered, the likelier cause is a wrong address.
-    pub(crate) fn is_outage(&self, error: &Error) -> bool {
-        matches!(error.kind(), ErrorKind::Unavailable(_))
-            && self.transport().pool().home().is_some()
     }
 
     /// Cancels a wait, and releases the grant if the wait had already got one.
@@ -550,44 +465,6 @@ impl Backup {
         let next = self.0.message().await;
         next.map_err(|status| to_error(&status))
     }
-}
-
-/// An acquire as it is kept during its wait. The names of a large set take ten times less memory
-/// than in the message.
-struct EncodedAcquire {
-    /// All fields but a valid `wait`, which each try has of its own.
-    fields: Vec<u8>,
-    is_of_set: bool,
-}
-
-impl EncodedAcquire {
-    fn new(mut request: v1::AcquireRequest) -> Self {
-        request
-            .wait
-            .take_if(|wait| duration::to_ms(wait).is_some_and(|ms| ms > 0));
-        Self {
-            fields: request.encode_to_vec(),
-            is_of_set: request.any_of.is_some() && request.scope.is_empty(),
-        }
-    }
-
-    /// Concatenated protobuf messages decode as one.
-    fn with_wait(&self, wait_ms: u64) -> Vec<u8> {
-        let wait = v1::AcquireRequest {
-            wait: Some(duration::from_ms(wait_ms)),
-            ..v1::AcquireRequest::default()
-        };
-        [self.fields.as_slice(), &wait.encode_to_vec()].concat()
-    }
-}
-
-/// A node that does not know sets drops `any_of`, and then refuses the empty `scope`.
-fn explain_dropped_set(error: Error, is_of_set: bool) -> Error {
-    if !is_of_set || !error.is_about_field("scope") {
-        return error;
-    }
-    Error::node_too_old("no scope of the set was acquired")
-        .with_outcome_unknown(error.outcome_unknown())
 }
 
 fn random_id() -> String {

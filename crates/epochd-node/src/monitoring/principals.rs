@@ -76,7 +76,7 @@ impl PrincipalMetrics {
     pub(super) fn new(recorder: Arc<PrometheusRecorder>) -> Self {
         let by_label = Mutex::default();
         let metrics = Self { recorder, by_label };
-        // So that a dashboard finds the names before the first grant.
+        // Register the empty label now, so that a dashboard finds the names before the first grant.
         metrics.with("", |_| ());
         metrics
     }
