@@ -5,11 +5,12 @@ use std::sync::Arc;
 use epoch_core::{AttemptNumber, Principal, Task};
 
 use crate::map::{Direct, MapKey};
-use crate::{RowHasher, proto, stored_struct, stored_value};
+use crate::{Format, RowHasher, Rule, proto, stored_struct, stored_value};
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
-/// How long a task's highest attempt is kept after its last session: from 1 s to 366 days.
+/// How long a task's highest attempt is kept after its last session: from 1 s to 366 days, or
+/// [not at all](Self::NONE).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TaskRetention(u64);
 
@@ -19,6 +20,9 @@ pub struct TaskRetention(u64);
 pub struct TaskRetentionError;
 
 impl TaskRetention {
+    /// The attempt's number orders only the task's live sessions.
+    pub const NONE: Self = Self(0);
+
     /// Checks the range.
     ///
     /// # Errors
@@ -50,6 +54,20 @@ pub struct AttemptTerms {
     /// The task retention, taken from the leader's settings. It is part of the command, so that
     /// nodes with different settings still reach the same state.
     pub retention: TaskRetention,
+}
+
+impl AttemptTerms {
+    /// Whether the attempt leaves a row when its last session ends, and so needs a place until then.
+    pub(crate) fn is_remembered(&self) -> bool {
+        self.number > AttemptNumber::FIRST && self.retention != TaskRetention::NONE
+    }
+
+    /// The lowest format that can store `terms`.
+    pub(crate) fn format_of(terms: Option<&Self>) -> Format {
+        let is_forgotten = terms.is_some_and(|terms| terms.retention == TaskRetention::NONE);
+        let of_retention = Rule::FORGOTTEN_ATTEMPTS.format_if(is_forgotten);
+        of_retention.max(Rule::TASKS.format_if(terms.is_some()))
+    }
 }
 
 /// The attempt that a session belongs to.
@@ -101,7 +119,10 @@ stored_value!(AttemptNumber as u64, |number| number.get(), |n| Self::new(
     n
 ));
 stored_value!(TaskRetention as u64, |retention| retention.0, |ms| {
-    Self::from_ms(ms)
+    match ms {
+        0 => Ok(Self::NONE),
+        _ => Self::from_ms(ms),
+    }
 });
 stored_struct!(TaskKey as TaskKey { principal, digest });
 stored_struct!(AttemptTerms as AttemptTerms { task, number, retention as retention_ms });

@@ -68,6 +68,8 @@ impl Rule {
     pub const SETS: Self = Self::added_in(Format::SIXTH);
     /// A wait has the time at which it began.
     pub const WAIT_TIMES: Self = Self::added_in(Format::SIXTH);
+    /// An attempt can have [no retention](crate::TaskRetention::NONE).
+    pub const FORGOTTEN_ATTEMPTS: Self = Self::added_in(Format::SIXTH);
 
     const fn added_in(since: Format) -> Self {
         Self { since }

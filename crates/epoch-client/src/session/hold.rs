@@ -5,9 +5,11 @@
 //! acquire with the same request id. The cluster may have made the grant but failed to sign it, and
 //! would then refuse an acquire with a new id.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_core::{Holder, Reason, Scope, ScopeSet, TaskAttempt};
+use epoch_core::{Holder, Reason, Scope, ScopeSet, SessionId, TaskAttempt};
 use epoch_proto::{duration, v1};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -38,6 +40,17 @@ pub struct NewSession {
     holder: Holder,
     options: OpenOptions,
     attempt: Option<TaskAttempt>,
+    forgets_attempt: bool,
+    before_acquire: Option<BeforeAcquire>,
+}
+
+#[derive(Clone)]
+struct BeforeAcquire(Arc<dyn Fn(SessionId) -> Result<(), String> + Send + Sync>);
+
+impl fmt::Debug for BeforeAcquire {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("BeforeAcquire")
+    }
 }
 
 /// A session from [`Acquire::open`], together with either its grant or the acquire that will get
@@ -101,6 +114,8 @@ impl Client {
             holder: holder.clone(),
             options,
             attempt: None,
+            before_acquire: None,
+            forgets_attempt: false,
         }
     }
 }
@@ -116,6 +131,7 @@ impl NewSession {
             options,
             None,
             attempt,
+            self.forgets_attempt,
             first,
         ))
         .await
@@ -132,9 +148,28 @@ impl<Of> Acquire<Of, NewSession> {
         self.session.attempt = Some(attempt);
         self
     }
+
+    /// If `forgets` is true, the cluster forgets the [attempt](Self::attempt) with its last session,
+    /// so that its task does not count against the limit on retried tasks. Nothing then refuses a
+    /// lower attempt that comes later: the caller must find out by itself that it is stale.
+    pub fn forget_attempt(mut self, forgets: bool) -> Self {
+        self.session.forgets_attempt = forgets;
+        self
+    }
 }
 
 impl<Of: Waitable> Acquire<Of, NewSession> {
+    /// Calls `record` for each session, before that session asks for the scope. It costs a round trip.
+    /// It is for `epochctl run`, whose session another process closes after a crash.
+    #[doc(hidden)]
+    pub fn before_acquire(
+        mut self,
+        record: impl Fn(SessionId) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.session.before_acquire = Some(BeforeAcquire(Arc::new(record)));
+        self
+    }
+
     /// Opens the session, and acquires the scope. After an error, or if the future is dropped, the
     /// session is [closed in the background](Client::finish_closes).
     ///
@@ -191,11 +226,16 @@ impl Acquire<Wanted, NewSession> {
             // This is set when the request is sent.
             first_sent_ms: 0,
         };
+        let before_acquire = self.session.before_acquire.as_ref();
+        let first = before_acquire.is_none().then_some(first);
         let OpenedSession {
             session,
             grant,
             sent_ms,
-        } = self.session.open(Some(first)).await?;
+        } = self.session.open(first).await?;
+        if let Some(BeforeAcquire(record)) = before_acquire {
+            record(session.id()).map_err(Error::usage)?;
+        }
         let key = self.key();
         let request_id = session.request_ids().take(&key);
         let register = |grant| {

@@ -157,7 +157,8 @@ impl Session {
         resumed: Option<OpenId>,
         attempt: Option<TaskAttempt>,
     ) -> Result<Self, Error> {
-        let opened = Self::send_open(client, holder, options, resumed, attempt, None).await?;
+        let opened =
+            Self::send_open(client, holder, options, resumed, attempt, false, None).await?;
         opened.session.start(FirstKeepalive::AtOnce).await
     }
 
@@ -167,6 +168,7 @@ impl Session {
         options: OpenOptions,
         resumed: Option<OpenId>,
         attempt: Option<TaskAttempt>,
+        forget_attempt: bool,
         acquire: Option<v1::FirstAcquire>,
     ) -> Result<OpenedSession, Error> {
         client.sessions().check_not_shut_down()?;
@@ -182,6 +184,7 @@ impl Session {
             task: attempt.as_ref().map(|attempt| attempt.task.to_string()),
             attempt: attempt.as_ref().map(|attempt| attempt.number.get()),
             acquire,
+            forget_attempt,
         };
         client.look_up_endpoints().await?;
         if let Some(acquire) = &mut request.acquire {

@@ -50,6 +50,14 @@ pub struct OpenRequest {
     #[prost(message, optional, tag = "8")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acquire: ::core::option::Option<FirstAcquire>,
+    /// If true, the cluster forgets the task when this attempt's last session ends, as it does after
+    /// attempt 1. The task then takes no place in the limits on retried tasks, and nothing refuses a
+    /// lower attempt that comes later. An attempt's first live session decides this for the others.
+    /// Ignored below format 6.
+    #[prost(bool, tag = "9")]
+    #[serde(alias = "forgetAttempt")]
+    #[serde(deserialize_with = "crate::json::nullable")]
+    pub forget_attempt: bool,
 }
 /// An acquire that is part of an Open. It never waits.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -1753,7 +1761,7 @@ pub struct TaskUsage {
     #[prost(string, optional, tag = "2")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub principal: ::core::option::Option<::prost::alloc::string::String>,
-    /// The tasks whose highest attempt is above 1, and that are running or remembered.
+    /// The tasks whose highest attempt is above 1, and that are remembered or will be.
     #[prost(uint32, tag = "3")]
     #[serde(deserialize_with = "crate::json::number")]
     pub tasks: u32,

@@ -107,6 +107,7 @@ impl SessionOpenArgs {
             task: attempt.as_ref().map(|attempt| attempt.task.to_string()),
             attempt: attempt.as_ref().map(|attempt| attempt.number.get()),
             acquire: None,
+            forget_attempt: false,
         };
         let session = client.open(request).await.map_err(failed)?;
         let text = pairs(&[

@@ -5,7 +5,7 @@ use std::time::Duration;
 use epoch_core::{AttemptNumber, Principal, Reason, Task};
 use epoch_proto::v1;
 use epochd_machine::commands::ClearTask;
-use epochd_machine::{AttemptTerms, CommandError, State, TaskKey, Verb};
+use epochd_machine::{AttemptTerms, CommandError, Rule, State, TaskKey, TaskRetention, Verb};
 use tokio::time::Instant;
 
 use crate::auth::access::AccessTarget;
@@ -26,6 +26,10 @@ impl Api {
     /// Parses the task and attempt number of an Open. A request must give both or neither.
     pub(super) fn parse_attempt(&self, request: &v1::OpenRequest) -> Result<Option<AttemptTerms>> {
         match (&request.task, request.attempt) {
+            (None, None) if request.forget_attempt => Err(ApiError::field(
+                "forget_attempt",
+                "it needs a task and the number of its attempt",
+            )),
             (None, None) => Ok(None),
             (Some(_), None) => Err(ApiError::field(
                 "attempt",
@@ -38,8 +42,16 @@ impl Api {
             (Some(task), Some(number)) => Ok(Some(AttemptTerms {
                 task: Task::parse(task).in_field("task")?,
                 number: AttemptNumber::new(number).in_field("attempt")?,
-                retention: self.node.task_retention,
+                retention: self.retention_for(request),
             })),
+        }
+    }
+
+    /// Below [`Rule::FORGOTTEN_ATTEMPTS`], each attempt is remembered, which only takes room.
+    fn retention_for(&self, request: &v1::OpenRequest) -> TaskRetention {
+        match request.forget_attempt && self.node.state.read().follows(Rule::FORGOTTEN_ATTEMPTS) {
+            true => TaskRetention::NONE,
+            false => self.node.task_retention,
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use epoch_core::{AttemptNumber, Holder, OpenId, Principal, SessionId};
 
 use crate::{
-    Applying, AttemptTerms, CommandError, CommandKind, CommandResult, Format, Outcome, Rule,
+    Applying, AttemptTerms, CommandError, CommandKind, CommandResult, Format, Outcome,
     SessionAttempt, SessionKey, SessionState, SessionTotals, StateEvent, TASK_SESSIONS_MAX,
     TaskKey, Ttl, Verb, stored_struct,
 };
@@ -34,7 +34,7 @@ stored_struct!(Open as Open { open_id, holder, ttl as ttl_ms, stall_limit as sta
 
 impl CommandKind for Open {
     fn format(&self) -> Format {
-        Rule::TASKS.format_if(self.attempt.is_some())
+        AttemptTerms::format_of(self.attempt.as_ref())
     }
 
     fn weight(&self) -> usize {
@@ -104,11 +104,12 @@ impl Open {
 
     /// Refuses an attempt below the task's highest. For an attempt above it, ends the sessions of
     /// the earlier attempt. A task's first retry needs a place among the remembered tasks.
+    /// Returns the new session's terms.
     fn begin_attempt(
         &self,
         cx: &mut Applying<'_>,
         attempt: &AttemptTerms,
-    ) -> Result<(), CommandError> {
+    ) -> Result<AttemptTerms, CommandError> {
         let principal = self.principal.as_ref();
         let task = TaskKey::new(principal, &attempt.task);
         let highest = cx
@@ -118,8 +119,13 @@ impl Open {
         if highest > attempt.number {
             return Err(CommandError::AttemptReplaced { highest });
         }
-        if highest == AttemptNumber::FIRST && attempt.number > highest {
-            cx.state.check_room_for_task(&task.principal)?;
+        // The sessions of one attempt share one place, or have none. So the first one decides.
+        let first = cx.state.running_attempt(&task).filter(|first| {
+            first.number == attempt.number && first.is_remembered() != attempt.is_remembered()
+        });
+        let terms = first.unwrap_or(attempt).clone();
+        if terms.is_remembered() {
+            cx.state.check_room_for_task(&task)?;
         }
         let running: Vec<_> = cx.state.sessions_of_task(&task).collect();
         if highest < attempt.number && !running.is_empty() {
@@ -134,15 +140,17 @@ impl Open {
         } else {
             return Err(CommandError::TaskSessionLimit);
         }
-        Ok(())
+        Ok(terms)
     }
 
     fn create(&self, cx: &mut Applying<'_>) -> Result<SessionKey, CommandError> {
-        match &self.attempt {
-            Some(attempt) => self.begin_attempt(cx, attempt)?,
-            None => cx.state.check_session_quota(self.principal.as_ref(), 1)?,
-        }
-        let attempt = self.attempt.clone().map(|terms| SessionAttempt {
+        let terms = if let Some(attempt) = &self.attempt {
+            Some(self.begin_attempt(cx, attempt)?)
+        } else {
+            cx.state.check_session_quota(self.principal.as_ref(), 1)?;
+            None
+        };
+        let attempt = terms.map(|terms| SessionAttempt {
             terms,
             replaced_by: None,
         });
@@ -169,7 +177,7 @@ impl Open {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::golden::{assert_command, attempt, principal, session};
+    use crate::tests::golden::{assert_command, attempt, forgotten, principal, session};
 
     #[test]
     fn the_stored_form_never_changes() {
@@ -188,6 +196,16 @@ mod tests {
             ..command.clone()
         };
         assert_eq!(retry.format(), Format::FOURTH);
+        let forgotten = Open {
+            attempt: Some(forgotten(attempt("t", 2))),
+            ..retry.clone()
+        };
+        assert_eq!(forgotten.format(), Format::SIXTH);
+        assert_command(
+            forgotten,
+            "222c0a2a0a100000000000000000000000000000000712056167656e7418904e20e0d4032a01703a\
+             050a01741002",
+        );
         assert_command(
             retry,
             "222f0a2d0a100000000000000000000000000000000712056167656e7418904e20e0d4032a01703a\

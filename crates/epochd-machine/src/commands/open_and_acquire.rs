@@ -54,7 +54,8 @@ impl Stored<proto::OpenAndAcquire> for OpenAndAcquire {
 
 impl CommandKind for OpenAndAcquire {
     fn format(&self) -> Format {
-        Rule::OPEN_AND_ACQUIRE.since.max(self.wanted.format())
+        let of_parts = self.open.format().max(self.wanted.format());
+        Rule::OPEN_AND_ACQUIRE.since.max(of_parts)
     }
 
     fn scopes(&self) -> &[Scope] {

@@ -230,6 +230,13 @@ impl RowKind for SessionState {
                 is_alone && attempt.replaced_by.is_none(),
                 "a replaced attempt has a live session",
             )?;
+            let beside = self
+                .task()
+                .and_then(|task| loader.state.running_attempt(&task));
+            LoadError::unless(
+                beside.is_none_or(|beside| beside.is_remembered() == attempt.terms.is_remembered()),
+                "the sessions of a task disagree on whether it is remembered",
+            )?;
         }
         let sessions = &mut loader.state.rows.sessions;
         let opened = (self.principal.clone(), self.open_id);
@@ -241,7 +248,7 @@ impl RowKind for SessionState {
 
     fn format(&self) -> Format {
         let of_ending = Rule::BOUNDED_ENDS.format_if(self.ending.is_some());
-        of_ending.max(Rule::TASKS.format_if(self.attempt.is_some()))
+        of_ending.max(AttemptTerms::format_of(self.attempt_terms()))
     }
 }
 
@@ -258,7 +265,7 @@ pub(crate) struct SessionIndex {
     by_task: OrdSet<(TaskKey, bool, SessionKey)>,
     /// Each principal's usage. A principal without sessions has no entry.
     pub(crate) usage: OrdMap<Principal, Usage>,
-    /// How many tasks have live sessions of an attempt above 1.
+    /// How many tasks have live sessions of an attempt that will be remembered.
     pub(crate) retried_tasks: crate::TaskCounts,
 }
 
@@ -281,7 +288,7 @@ impl SessionIndex {
     ) {
         let is_retry = session
             .attempt_terms()
-            .is_some_and(|terms| terms.number > AttemptNumber::FIRST);
+            .is_some_and(AttemptTerms::is_remembered);
         if is_retry && session.ending.is_none() && self.of_task(task, false).next().is_none() {
             self.retried_tasks.count(&task.principal, operation);
         }

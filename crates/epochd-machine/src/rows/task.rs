@@ -6,7 +6,8 @@
 //! finished would get the highest epoch, and overwrite the finished job's result.
 //!
 //! Attempt 1 leaves no row, because there is no lower attempt to refuse. So most jobs leave nothing
-//! behind.
+//! behind. An attempt [without a retention](crate::TaskRetention::NONE) leaves no row either. All
+//! live sessions of a task agree on whether they leave one.
 
 mod room;
 
@@ -138,10 +139,16 @@ impl State {
     /// Returns the highest attempt of a task, if one is known.
     #[must_use]
     pub fn highest_attempt(&self, task: &TaskKey) -> Option<AttemptNumber> {
-        match self.sessions_of_task(task).next() {
-            Some(session) => Some(self.rows.sessions.get(&session)?.attempt_terms()?.number),
+        match self.running_attempt(task) {
+            Some(running) => Some(running.number),
             None => Some(self.rows.tasks.get(task)?.highest),
         }
+    }
+
+    /// Returns the attempt that a task's live sessions belong to.
+    pub(crate) fn running_attempt(&self, task: &TaskKey) -> Option<&AttemptTerms> {
+        let session = self.sessions_of_task(task).next()?;
+        self.rows.sessions.get(&session)?.attempt_terms()
     }
 
     /// Returns when a task without sessions will be forgotten, in milliseconds since 1970.
@@ -165,7 +172,7 @@ impl State {
     /// task had to be evicted for it before the end of that task's retention. That happens only
     /// without [`Rule::TASK_LIMITS`], where nothing has reserved the row's place.
     pub(crate) fn remember_attempt(&mut self, task: TaskKey, attempt: &AttemptTerms) -> bool {
-        if attempt.number == AttemptNumber::FIRST {
+        if !attempt.is_remembered() {
             return false;
         }
         let row = TaskRow {

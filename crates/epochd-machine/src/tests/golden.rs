@@ -64,6 +64,14 @@ pub(crate) fn attempt(task: &str, number: u64) -> crate::AttemptTerms {
     }
 }
 
+/// The same attempt, without a retention.
+pub(crate) fn forgotten(attempt: crate::AttemptTerms) -> crate::AttemptTerms {
+    crate::AttemptTerms {
+        retention: crate::TaskRetention::NONE,
+        ..attempt
+    }
+}
+
 pub(crate) fn principal(name: &str) -> Principal {
     Principal::parse(name).unwrap()
 }

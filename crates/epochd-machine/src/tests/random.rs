@@ -9,7 +9,7 @@ use epoch_core::{
 };
 use uuid::Uuid;
 
-use super::golden::attempt;
+use super::golden::{attempt, forgotten};
 use crate::commands::{
     Acquire, AcquireMany, AddToken, CancelWait, Close, EndDelay, EndWait, Expire, GrantPermission,
     Open, Release, RemoveToken, Revoke, RevokePermission, SetLimits, Transfer, TransferLeader,
@@ -68,7 +68,8 @@ pub(super) struct Workload {
     pub(super) orders_writes: bool,
     /// Whether sessions name tasks. That needs format 4.
     attempts: bool,
-    /// With `sweeps`, whether the run is at format 6, where acquires name sets.
+    /// With `sweeps`, whether the run is at format 6, where acquires name sets, and attempts can
+    /// be forgotten.
     pub(super) sets: bool,
 }
 
@@ -438,7 +439,11 @@ impl CommandSource {
             principal: principal.map(|name| Principal::parse(name).unwrap()),
             holder_key: random.one_in(30).then_some([7; 32]),
             attempt: (self.workload.attempts && random.one_in(2))
-                .then(|| attempt(&format!("task-{}", random.below(6)), 1 + random.below(4))),
+                .then(|| attempt(&format!("task-{}", random.below(6)), 1 + random.below(4)))
+                .map(|terms| match self.workload.sets && random.one_in(3) {
+                    true => forgotten(terms),
+                    false => terms,
+                }),
         })
     }
 }

@@ -1,7 +1,7 @@
 //! This file counts the places that retried tasks take, and computes each principal's limit.
 //!
-//! A task takes a place from the first Open of an attempt above 1 until its row is removed. With
-//! [`Rule::TASK_LIMITS`], that Open is refused if the task's owner has no place left. So the end of a
+//! A task takes a place while it has a row, or runs an attempt that will leave one. With
+//! [`Rule::TASK_LIMITS`], an Open is refused if it needs a place and none is left. So the end of a
 //! session, which cannot be refused, always finds room for its row, and no task is forgotten early.
 //!
 //! As with records, an owner without an explicit limit may use half of the room that all other
@@ -10,7 +10,7 @@
 use epoch_core::Principal;
 
 use crate::map::OrdMap;
-use crate::{CommandError, Format, Rule, State};
+use crate::{AttemptTerms, CommandError, Format, Rule, State, TaskKey};
 
 const EARLIER_TASKS_MAX: usize = if cfg!(test) { 4 } else { 2_000_000 };
 
@@ -97,11 +97,13 @@ impl State {
         }
     }
 
-    /// Checks that an owner has a place for one more retried task.
-    pub(crate) fn check_room_for_task(
-        &self,
-        owner: &Option<Principal>,
-    ) -> Result<(), CommandError> {
+    /// Checks that a task has a place already, or that its owner has one left.
+    pub(crate) fn check_room_for_task(&self, task: &TaskKey) -> Result<(), CommandError> {
+        let running = self.running_attempt(task);
+        if running.is_some_and(AttemptTerms::is_remembered) || self.rows.tasks.contains_key(task) {
+            return Ok(());
+        }
+        let owner = &task.principal;
         let tasks_max = self.task_limit(owner);
         match !self.follows(Rule::TASK_LIMITS) || self.retried_tasks(owner) < tasks_max {
             true => Ok(()),

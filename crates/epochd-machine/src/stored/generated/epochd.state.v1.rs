@@ -502,7 +502,8 @@ pub struct AttemptTerms {
     pub task: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub number: u64,
-    /// How long the cluster remembers the attempt's number after its last session ends.
+    /// How long the cluster remembers the attempt's number after its last session ends. From
+    /// format 6 on, it can be 0.
     #[prost(uint64, tag = "3")]
     pub retention_ms: u64,
 }

@@ -6,7 +6,8 @@ use epoch_core::AttemptNumber;
 
 use super::{CheckResult, Transition};
 use crate::{
-    Command, CommandError, Format, Outcome, SessionKey, State, StateEvent, TaskKey, tasks_max,
+    AttemptTerms, Command, CommandError, Format, Outcome, SessionKey, SessionState, State,
+    StateEvent, TaskKey, TaskRetention, tasks_max,
 };
 
 /// The live sessions that have a task.
@@ -21,6 +22,10 @@ impl RunningAttempts {
                 .filter_map(|(key, row)| Some((key, (row.task()?, row.attempt_terms()?.number))))
                 .collect(),
         )
+    }
+
+    fn has(&self, task: &TaskKey) -> bool {
+        self.0.values().any(|(running, _)| running == task)
     }
 
     /// Follows a command, and returns the sessions that it has replaced.
@@ -54,11 +59,26 @@ fn attempt_of(command: &Command) -> Option<(TaskKey, AttemptNumber)> {
     ))
 }
 
+/// The running tasks that the cluster will forget with their last session.
+fn forgettable_tasks(state: &State) -> BTreeSet<TaskKey> {
+    let sessions = state.sessions().map(|(_, row)| row);
+    let forgotten = sessions.filter(|row| row.attempt_terms().is_some_and(is_forgotten));
+    forgotten.filter_map(SessionState::task).collect()
+}
+
+fn is_forgotten(terms: &AttemptTerms) -> bool {
+    terms.number == AttemptNumber::FIRST || terms.retention == TaskRetention::NONE
+}
+
+fn asks_to_forget(command: &Command) -> bool {
+    matches!(command, Command::Open(open) if open.attempt.as_ref().is_some_and(is_forgotten))
+}
+
 /// Counts each owner's retried tasks, without the code that keeps these counts.
 fn check_places(state: &State) -> CheckResult {
     let running = RunningAttempts::of(state).0.into_values();
-    let retried = running.filter(|(_, number)| *number > AttemptNumber::FIRST);
-    let mut tasks: BTreeSet<_> = retried.map(|(task, _)| task).collect();
+    let running: BTreeSet<_> = running.map(|(task, _)| task).collect();
+    let mut tasks = &running - &forgettable_tasks(state);
     tasks.extend(state.remembered_task_keys().cloned());
     let counted = state.task_owners().all(|owner| {
         let own = tasks.iter().filter(|task| task.principal == *owner);
@@ -72,8 +92,8 @@ fn check_places(state: &State) -> CheckResult {
     Ok(())
 }
 
-/// Checks that exactly the lower attempts are refused and ended, and that no attempt number above 1
-/// is forgotten without an event.
+/// Checks that exactly the lower attempts are refused and ended, and that only first attempts and
+/// those without a retention are forgotten without an event.
 pub(super) fn check_attempts(step: &Transition<'_>) -> CheckResult {
     let mut running = RunningAttempts::of(step.before);
     let rows = step.before.rows.tasks.iter();
@@ -88,10 +108,17 @@ pub(super) fn check_attempts(step: &Transition<'_>) -> CheckResult {
         "a task was forgotten early"
     );
     check_places(step.after)?;
+    let mut forgettable = forgettable_tasks(step.before);
     for (command, outcome) in step.results() {
+        let joins = attempt_of(command).is_some_and(|own| running.0.values().any(|it| *it == own));
         running.learn(command, outcome);
         match (command, outcome, attempt_of(command)) {
             (_, Outcome::Opened { .. }, Some((task, number))) => {
+                match (joins, asks_to_forget(command)) {
+                    (true, _) => false,
+                    (false, true) => forgettable.insert(task.clone()),
+                    (false, false) => forgettable.remove(&task),
+                };
                 let before = highest.insert(task, number);
                 ensure!(
                     before <= Some(number) || has_evicted,
@@ -108,13 +135,9 @@ pub(super) fn check_attempts(step: &Transition<'_>) -> CheckResult {
                     "{command:?} got {outcome:?}"
                 );
             }
-            (
-                _,
-                Outcome::Refused(CommandError::PrincipalTaskLimit { .. }),
-                Some((task, number)),
-            ) => {
-                let needs_place = number > AttemptNumber::FIRST
-                    && highest.get(&task) <= Some(&AttemptNumber::FIRST);
+            (_, Outcome::Refused(CommandError::PrincipalTaskLimit { .. }), Some((task, _))) => {
+                let has_place = highest.contains_key(&task) && !forgettable.contains(&task);
+                let needs_place = !(asks_to_forget(command) || joins || has_place);
                 ensure!(needs_place, "{command:?} got {outcome:?}");
             }
             (Command::ClearTask(clear), Outcome::Done { .. }, _) => {
@@ -122,16 +145,22 @@ pub(super) fn check_attempts(step: &Transition<'_>) -> CheckResult {
             }
             _ => {}
         }
+        for task in forgettable.extract_if(.., |task| !running.has(task)) {
+            highest.remove(&task);
+        }
     }
     ensure!(
         running == RunningAttempts::of(step.after),
         "expected {running:?}"
     );
+    ensure!(
+        forgettable == forgettable_tasks(step.after),
+        "expected to forget {forgettable:?}"
+    );
     for (task, number) in highest {
-        let may_forget = number == AttemptNumber::FIRST || has_evicted;
         let known = step.after.highest_attempt(&task);
         ensure!(
-            known.map_or(may_forget, |known| known == number),
+            known.map_or(has_evicted, |known| known == number),
             "{task:?} is at {known:?}, not {number}"
         );
     }

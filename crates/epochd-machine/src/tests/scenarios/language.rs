@@ -13,7 +13,7 @@ use crate::commands::{
     RevokePermission, SetLimits, Transfer, TransferLeader, WriteRecord,
 };
 use crate::tests::CheckResult;
-use crate::tests::golden::attempt;
+use crate::tests::golden::{attempt, forgotten};
 use crate::{
     Command, Format, GrantTerms, IntentDigest, Limits, LockDelay, Metadata, Permission, Prefix,
     RecordTtl, Scopes, SessionKey, SetId, State, TokenHash, TokenLabel, Ttl, Value, Verb, Verbs,
@@ -261,7 +261,13 @@ impl SessionNames {
             principal: line.optional("principal").map(principal).transpose()?,
             holder_key: holder_key.map(|byte| [byte; 32]),
             attempt: match line.optional("task") {
-                Some(task) => Some(attempt(task, number(line.required("attempt")?)?)),
+                Some(task) => {
+                    let terms = attempt(task, number(line.required("attempt")?)?);
+                    Some(match line.flag("forget") {
+                        true => forgotten(terms),
+                        false => terms,
+                    })
+                }
                 None => None,
             },
         }))
