@@ -43,6 +43,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _};
 
 pub(crate) use self::guard::git_hook;
+pub(crate) use self::run::watchdog_main;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::Printer;
@@ -184,6 +185,9 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 
 /// Runs the command to its end.
 pub(crate) fn execute(args: CtlArgs) -> CliResult<ExitCode> {
+    if let CtlCommand::Run(args) = &args.command {
+        return args.run();
+    }
     let runtime = tokio::runtime::Runtime::new()
         .map_err(|error| CliError::local(format!("cannot start: {error}"), "try again"))?;
     let CtlArgs { globals, command } = args;
@@ -239,7 +243,7 @@ async fn dispatch(cli: &Globals, command: CtlCommand) -> CliResult<ExitCode> {
         CtlCommand::Statement(command) => command.run(cli).await?,
         CtlCommand::HolderKey(command) => command.run(cli)?,
         CtlCommand::Proof(args) => args.run(cli)?,
-        CtlCommand::Run(args) => return args.run(cli).await,
+        CtlCommand::Run(_) => unreachable!("`execute` starts it without a runtime"),
         CtlCommand::Held(args) => return args.run(cli),
         CtlCommand::Completion { shell } => {
             // Generate the script in memory, because the generator panics if a write fails.

@@ -25,7 +25,7 @@ pub(crate) const UNAVAILABLE: u8 = 6;
 /// `run`: the grant was lost while the command ran.
 pub(crate) const RUN_LOST: u8 = 124;
 /// `run`: the scope was not acquired, or `run` itself failed.
-pub(crate) const RUN_FAILED: u8 = crate::supervisor::watchdog::FAILED;
+pub(crate) const RUN_FAILED: u8 = 125;
 /// `run`: the command cannot be executed.
 pub(crate) const RUN_CANNOT_EXECUTE: u8 = 126;
 /// `run`: there is no such command.

@@ -1,20 +1,33 @@
 //! The file in which the steps of a pipeline pass a grant's handle on.
 //!
-//! Unlike other secret files, a handle's file is replaced, because a retried first step finds the
-//! file of its earlier run. A file with any other content is never replaced.
+//! Invariant: the file names the session before that session asks for the scope. So clean-up can
+//! release the scope, whenever the first step dies. The handle replaces that line once the step has
+//! succeeded, so that no later step can follow a first step that has not.
+//!
+//! Unlike other secret files, this one is replaced, because a pipeline finds the file of its earlier
+//! run. A file with any other content is never replaced.
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
-use epoch_core::{GRANT_HANDLE_BYTES_MAX, GrantHandle, path_unless_secret};
+use epoch_core::{GRANT_HANDLE_BYTES_MAX, GrantHandle, SessionId, path_unless_secret};
 
 use crate::exit::{CliError, CliResult};
 use crate::files;
 
 const WHAT: &str = "grant's handle";
+const FIRST_STEP_PREFIX: &str = "epochd-first-step:";
 
-pub(crate) fn read(path: &Path) -> CliResult<GrantHandle> {
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum PipelineState {
+    /// The first step has begun in this session, and has not succeeded.
+    FirstStep(SessionId),
+    Detached(GrantHandle),
+}
+
+pub(crate) fn read(path: &Path) -> CliResult<PipelineState> {
     // The limit allows for UTF-16, with a byte-order mark and a line end.
     let bytes = files::read_file(path, WHAT, 2 * (GRANT_HANDLE_BYTES_MAX + 3))?;
     let unusable = |why: &dyn std::fmt::Display| {
@@ -22,11 +35,81 @@ pub(crate) fn read(path: &Path) -> CliResult<GrantHandle> {
         CliError::usage(message, "give the file that `run --detach` wrote")
     };
     let text = epoch_core::decode_text(&bytes).map_err(|error| unusable(&error))?;
-    text.parse().map_err(|error| unusable(&error))
+    match epoch_core::trimmed(&text).strip_prefix(FIRST_STEP_PREFIX) {
+        Some(session) => (session.parse().map(PipelineState::FirstStep))
+            .map_err(|_secret| unusable(&"it is damaged")),
+        None => (text.parse().map(PipelineState::Detached)).map_err(|error| unusable(&error)),
+    }
 }
 
-/// Fails if [`write`] would fail now. It leaves no file behind.
-pub(crate) fn check_writable(path: &Path) -> CliResult {
+/// A handle's file, as a first step writes it.
+#[derive(Debug)]
+pub(crate) struct HandleFile {
+    path: PathBuf,
+    /// Whether the file existed before this step.
+    has_existed: bool,
+    /// What this step has last found or written there.
+    known: Mutex<Option<PipelineState>>,
+}
+
+impl HandleFile {
+    /// Fails if the file cannot be written now. It leaves no file behind.
+    pub(crate) fn open(path: &Path) -> CliResult<Self> {
+        Ok(Self {
+            known: Mutex::new(replaceable(path)?),
+            path: path.into(),
+            has_existed: path.exists(),
+        })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn known(&self) -> Option<PipelineState> {
+        let known = self.known.lock();
+        known.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces the file atomically, unless another pipeline has written it. Only its owner can read it.
+    pub(crate) fn write(&self, state: PipelineState) -> CliResult {
+        // Check again, because the command may have changed the file too.
+        let found = replaceable(&self.path)?;
+        if found.is_some() && found != self.known() {
+            let message = format!(
+                "cannot write the {WHAT} to {}: another pipeline has written its own there",
+                self.path.display()
+            );
+            return Err(CliError::local(message, "give each run a file of its own"));
+        }
+        let written = files::temporary_for(&self.path).and_then(|mut file| {
+            match &state {
+                PipelineState::FirstStep(session) => writeln!(file, "{FIRST_STEP_PREFIX}{session}"),
+                PipelineState::Detached(handle) => writeln!(file, "{handle}"),
+            }?;
+            file.as_file().sync_all()?;
+            file.persist(&self.path)?;
+            Ok(())
+        });
+        written.map_err(|error| files::unwritable(CliError::local, WHAT, &self.path, &error))?;
+        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Some(state);
+        Ok(())
+    }
+
+    /// Takes this session's line out of the file again.
+    pub(crate) fn withdraw(&self, session: SessionId) {
+        if read(&self.path).is_ok_and(|found| found == PipelineState::FirstStep(session)) {
+            // A line that stays does no harm: its session has ended.
+            drop(match self.has_existed {
+                true => fs::write(&self.path, ""),
+                false => fs::remove_file(&self.path),
+            });
+        }
+    }
+}
+
+/// Returns the file's content, or fails if the file cannot or must not be replaced.
+fn replaceable(path: &Path) -> CliResult<Option<PipelineState>> {
     let refused = |why: &str| {
         let message = format!(
             "cannot write the {WHAT} to {}: {why}",
@@ -42,28 +125,17 @@ pub(crate) fn check_writable(path: &Path) -> CliResult {
     if path == Path::new("-") {
         return refused("stdout belongs to the command");
     }
-    let probed = match fs::symlink_metadata(path) {
+    let content = match fs::symlink_metadata(path) {
         Ok(found) if !found.is_file() => return refused("it exists, and is not a regular file"),
-        Ok(found) if found.len() > 0 && read(path).is_err() => {
-            return refused("it exists, and does not contain a handle");
-        }
+        Ok(found) if found.len() > 0 => match read(path) {
+            Ok(state) => Ok(Some(state)),
+            Err(_other) => return refused("it exists, and does not contain a handle"),
+        },
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(_) | Err(_) => files::temporary_for(path).map(drop),
+        Ok(_) | Err(_) => Ok(None),
     };
+    let probed = content.and_then(|content| files::temporary_for(path).map(|_probe| content));
     probed.map_err(|error| files::unwritable(CliError::usage, WHAT, path, &error))
-}
-
-/// Replaces the file atomically. Only its owner can read it.
-pub(crate) fn write(path: &Path, handle: &GrantHandle) -> CliResult {
-    // Check again, because the command may have created the file.
-    check_writable(path)?;
-    let written = files::temporary_for(path).and_then(|mut file| {
-        writeln!(file, "{handle}")?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        Ok(())
-    });
-    written.map_err(|error| files::unwritable(CliError::local, WHAT, path, &error))
 }
 
 #[cfg(test)]
@@ -82,15 +154,31 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_file_or_an_earlier_handle_is_replaced() {
+    fn an_empty_file_or_an_earlier_runs_is_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("grant");
         fs::write(&path, "").unwrap();
         for epoch in [1, 2] {
-            write(&path, &handle(epoch)).unwrap();
-            assert_eq!(read(&path).unwrap(), handle(epoch));
+            let file = HandleFile::open(&path).unwrap();
+            let first = PipelineState::FirstStep(handle(epoch).session_id());
+            for state in [first, PipelineState::Detached(handle(epoch))] {
+                file.write(state.clone()).unwrap();
+                assert_eq!(read(&path).unwrap(), state);
+            }
         }
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn what_another_pipeline_has_written_meanwhile_stays() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("grant");
+        let [first, second] = [(); 2].map(|()| HandleFile::open(&path).unwrap());
+        first.write(PipelineState::Detached(handle(1))).unwrap();
+        let error = second.write(PipelineState::Detached(handle(2)));
+        assert!(error.unwrap_err().message.contains("another pipeline"));
+        second.withdraw(handle(2).session_id());
+        assert_eq!(read(&path).unwrap(), PipelineState::Detached(handle(1)));
     }
 
     #[test]
@@ -100,7 +188,7 @@ mod tests {
         fs::write(path("notes"), "keep me").unwrap();
         symlink("nothing", path("link")).unwrap();
         for name in ["notes", "link", "", "new/", "new/.", "new/grant", "notes/x"] {
-            assert!(check_writable(&path(name)).is_err(), "{name}");
+            assert!(HandleFile::open(&path(name)).is_err(), "{name}");
         }
     }
 

@@ -4,10 +4,10 @@ use epoch_client::{Client, Error, ErrorKind, v1};
 use epoch_core::Holder;
 
 /// Returns `HOST:PID`, the same default name that the Python and npm packages use.
-pub(crate) fn of_this_process() -> String {
+pub(crate) fn of_process(id: u32) -> String {
     let system = rustix::system::uname();
     let host = system.nodename().to_string_lossy();
-    format!("{}:{}", host.escape_default(), std::process::id())
+    format!("{}:{id}", host.escape_default())
 }
 
 /// Turns `name` into a holder name that the caller may use. A cluster with permissions accepts only

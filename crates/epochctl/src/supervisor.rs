@@ -2,32 +2,42 @@
 //! `epochctl run`, which adds the session, the messages and the exit codes.
 //!
 //! ```text
-//! run                  renews the lease, and decides when the command gets which signal
-//! └─ epoch-watchdog    ends the command if `run` dies or the lease ends
+//! run                  stands in for the command: its caller signals it, and waits for it
+//! ├─ epoch-witness     tells which signals went to the caller's whole process group
+//! └─ epoch-watchdog    holds the scope, and ends the command if the scope is lost or `run` dies
 //!    └─ the command    and all that it starts
 //! ```
 //!
-//! In this module, `run` means the process of `epochctl run`. Its `main` must call
-//! [`watchdog::main`] first, because the watchdog is the same program. With a grant, it creates a
-//! [`RunFolder`] and starts a [`ProcessTree`]. It then awaits [`supervise()`], beside
-//! [`RunFolder::keep_current`] and [`refresh_certificate`].
+//! The command stays in the caller's process group and session. So the terminal, job control and
+//! pipelines work as they do without `run`. Only the watchdog leaves both, so that neither Ctrl-Z
+//! nor a KILL to the group reaches it.
+//!
+//! In this module, `run` means the process that the caller has started. All three are the same
+//! program. With a grant, the watchdog creates a [`RunFolder`] and starts a [`ProcessTree`]. It then
+//! awaits [`supervise()`], beside [`RunFolder::keep_current`] and [`refresh_certificate`].
 //!
 //! | Subject | File | Holds |
 //! | --- | --- | --- |
+//! | Processes | `stand_in.rs` | `run`. |
+//! | | `witness.rs` | The witness. |
+//! | | `link.rs` | How the three are started, and their messages. |
 //! | Decisions | `supervise.rs` | Which event sends which signal to the command. |
+//! | | `caller.rs` | What the caller has done to `run`: signalled, stopped or killed it. |
 //! | | `grace.rs` | The time between TERM and KILL. |
-//! | Processes | `tree.rs` | How `run` starts and controls the watchdog and the command. |
-//! | | `watchdog.rs` | The command's parent process. |
-//! | | `link.rs` | The messages between `run` and the watchdog. |
+//! | The command | `tree.rs` | How the watchdog starts and controls the command. |
+//! | | `environment.rs` | The command's variables. |
 //! | | `descendants.rs` | Finding and signalling all that the command has started. |
 //! | | `lineage.rs` | Tracking the descendants on macOS, where orphans leave the tree. |
 //! | | `open_calls.rs` | The gateway's wrappers, which are spared while a tool call is open. |
 //! | Files | `folder.rs` | The run folder: certificate, trust bundles, lease and progress. |
 //! | | `lease_deadline.rs` | The lease file, which `epochctl held` reads. |
 //! | System | `signals.rs` | Catching this process's signals. |
+//! | | `terminal.rs` | The terminal's modes. |
 //! | | `platform.rs`, `platform/` | What differs between Linux and macOS. |
 
+mod caller;
 mod descendants;
+mod environment;
 mod folder;
 mod grace;
 mod lease_deadline;
@@ -36,12 +46,17 @@ mod link;
 mod open_calls;
 mod platform;
 pub(crate) mod signals;
+mod stand_in;
 mod supervise;
+mod terminal;
 mod tree;
-pub(crate) mod watchdog;
+pub(crate) mod witness;
 
+pub(crate) use self::caller::Caller;
 pub(crate) use self::folder::{RunFolder, is_abandoned, refresh_certificate};
 pub(crate) use self::grace::GracePeriod;
 pub(crate) use self::lease_deadline::LeaseDeadline;
+pub(crate) use self::link::WatchdogLink;
+pub(crate) use self::stand_in::stand_in;
 pub(crate) use self::supervise::{Intervention, supervise};
 pub(crate) use self::tree::{ProcessTree, StartError};

@@ -9,7 +9,7 @@ use crate::supervisor::signals::CaughtSignals;
 pub(crate) fn before_termination(cleanup: impl FnOnce() + Send + 'static) -> CliResult {
     let mut signals = CaughtSignals::terminating()?;
     tokio::spawn(async move {
-        let number = signals.next_number().await;
+        let number = signals.next().await;
         cleanup();
         std::process::exit(128 + number)
     });
@@ -23,7 +23,7 @@ pub(crate) async fn dropped_at_termination<T>(work: impl Future<Output = T>) -> 
     let mut signals = CaughtSignals::terminating()?;
     let number = tokio::select! {
         result = work => return Ok(result),
-        number = signals.next_number() => number,
+        number = signals.next() => number,
     };
     std::process::exit(128 + number)
 }

@@ -3,9 +3,12 @@
 mod attempts;
 mod bundles;
 mod descendants;
+mod flock;
 mod job;
+mod leftovers;
 mod loss;
 mod macos;
+mod pipelines;
 mod signals;
 mod steps;
 mod watchdog;
@@ -18,7 +21,7 @@ use epoch_tests::shell::Shell;
 use epoch_tests::wait;
 use rustix::process::Signal;
 
-use self::job::{RunJob, UNTIL_GO};
+use self::job::{RunJob, UNTIL_GO, until_state, watchdog_of};
 
 const OPEN_ID: &str = "0198c0de-0000-4000-8000-000000000001";
 
@@ -74,6 +77,13 @@ async fn the_command_gets_the_grant_but_no_secret_and_its_exit_code_is_passed_on
     let output = reading.output().await?;
     assert_eq!((output.code, &*output.stdout), (Some(137), "text\n0\n"));
 
+    // As in a container with a read-only root, no folder can be made in TMPDIR.
+    let mut command = job.command("", "test -s $EPOCH_CERT_FILE && echo $EPOCH_CERT_FILE")?;
+    let output = run(command.env("TMPDIR", "/proc")).await?;
+    output.exits(0, &[])?;
+    ensure!(output.stdout.starts_with("/dev/shm/"), "{output:?}");
+    ensure!(!std::fs::exists(output.stdout.trim())?);
+
     for (program, code) in [("no-such-command", 127), ("/", 126)] {
         let output = shell.run(format!("run job --holder h --ttl 5s -- {program}"));
         // A TTL below 6s gets a warning.
@@ -110,17 +120,24 @@ async fn a_signal_before_the_command_starts_leaves_no_session_and_no_wait() -> R
     sessions_are(1).await?;
     opening.signal(Signal::TERM)?;
     proxies.pass(Pass::All);
-    opening.output().await?.exits(125, &[])?;
+    assert_eq!(opening.output().await?.code, None);
     sessions_are(0).await?;
 
     shell.acquire("job", &shell.session("other").await?).await?;
     let waiting = job.spawn("--wait 10m", "true")?;
     shell.until("job", "waiting", 1).await?;
     waiting.signal(Signal::TERM)?;
-    waiting
-        .output()
-        .await?
-        .exits(125, &["before the command"])?;
+    let output = waiting.output().await?;
+    ensure!(output.stderr.contains("before the command"), "{output:?}");
+    assert_eq!(shell.json("get job").await?["waiting"], 0);
+
+    // A killed `run` leaves no wait either, even if it was stopped.
+    let waiting = job.spawn("--wait 10m", "true")?;
+    shell.until("job", "waiting", 1).await?;
+    waiting.signal(Signal::STOP)?;
+    until_state(watchdog_of(&waiting)?, 'T').await?;
+    waiting.signal(Signal::KILL)?;
+    waiting.output().await?;
     assert_eq!(shell.json("get job").await?["waiting"], 0);
     shell.cluster.unharmed()
 }
@@ -139,6 +156,7 @@ async fn a_restarted_worker_takes_over_the_wait_and_the_scope_of_its_predecessor
     // Stop the predecessor, so that it learns that its wait was cancelled only after its successor
     // is waiting too.
     first.signal(Signal::STOP)?;
+    until_state(watchdog_of(&first)?, 'T').await?;
     let queued = shell.json("status").await?["applied"].as_u64();
     let second = start("second")?;
     wait::until("it has opened, cancelled and queued", async || {

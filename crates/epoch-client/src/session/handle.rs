@@ -5,6 +5,7 @@
 //! renewed, and hold its scopes, for as long as the process runs.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use epoch_core::{AttemptNumber, Holder, SessionHash, SessionId, TaskAttempt};
@@ -220,6 +221,14 @@ impl Session {
             return Err(Error::session_lost(self.loss().unwrap_or(Loss::Closed)));
         }
         give_back::close(self.client(), self.shared()).await
+    }
+
+    /// Stops or resumes the keepalives. It is for `epochctl run`, which renews on behalf of another
+    /// process.
+    #[doc(hidden)]
+    pub fn withhold_keepalives(&self, is_withheld: bool) {
+        let flag = &self.shared().withholds_keepalives;
+        flag.store(is_withheld, Ordering::Relaxed);
     }
 
     /// Stops renewing the session, and never closes it. It counts as [closed](Loss::Closed) in this

@@ -20,6 +20,7 @@ mod stream;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use backon::ExponentialBackoff;
@@ -468,6 +469,10 @@ impl KeepaliveTask {
             };
             if session.shared.current_loss().is_some() {
                 self.remove(key);
+                continue;
+            }
+            if session.shared.withholds_keepalives.load(Ordering::Relaxed) {
+                self.set_stage(key, KeepaliveStage::idle(now_ms + RETRY_MS));
                 continue;
             }
             let digest = session

@@ -53,6 +53,8 @@ pub(crate) struct SharedSession {
     progress: Option<AtomicU64>,
     /// Whether the last keepalive was refused as stalled.
     stalled: AtomicBool,
+    /// Whether the user has asked that no keepalive be sent for now.
+    pub(crate) withholds_keepalives: AtomicBool,
 }
 
 impl SharedSession {
@@ -75,6 +77,7 @@ impl SharedSession {
             registry: Mutex::default(),
             progress: has_stall_limit.then(AtomicU64::default),
             stalled: AtomicBool::new(false),
+            withholds_keepalives: AtomicBool::new(false),
         }
     }
 

@@ -10,7 +10,7 @@ use epoch_proto::v1;
 
 use crate::args::{Globals, Redacted, SessionFlag, SignaturesArg};
 use crate::exit::{CliResult, SUPERSEDED};
-use crate::handle_file;
+use crate::handle_file::{self, PipelineState};
 use crate::output::{pairs, remark, remark_if_unknown};
 
 /// Names a grant.
@@ -41,7 +41,7 @@ pub(crate) struct ReleaseArgs {
     #[arg(long, required_unless_present = "handle")]
     epoch: Option<Epoch>,
     /// Release the grant whose handle is in FILE, as `run --detach` wrote it, and close its session.
-    /// The handle names the scope, the session and the epoch.
+    /// That also works if the first step was killed, or still runs.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["scope", "epoch"])]
     handle: Option<PathBuf>,
 }
@@ -49,7 +49,16 @@ pub(crate) struct ReleaseArgs {
 impl ReleaseArgs {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         let answer = match (self.handle, self.scope, self.epoch) {
-            (Some(file), ..) => release_handle(&handle_file::read(&file)?, &cli.client()?).await?,
+            (Some(file), ..) => match handle_file::read(&file)? {
+                PipelineState::Detached(handle) => release_handle(&handle, &cli.client()?).await?,
+                PipelineState::FirstStep(session) => {
+                    let session_id = session.to_string();
+                    let answer = cli.client()?.close(v1::CloseRequest { session_id }).await?;
+                    v1::ReleaseResponse {
+                        released: answer.closed,
+                    }
+                }
+            },
             (None, Some(scope), Some(epoch)) => {
                 let request = v1::ReleaseRequest {
                     scope: scope.into(),

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, getpgid, kill_process, kill_process_group, test_kill_process_group,
+    Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, test_kill_process_group,
+    waitid,
 };
 
 use crate::supervisor::lineage::Lineage;
@@ -16,17 +18,33 @@ use crate::supervisor::platform::{self, is_stopped, lists_processes};
 /// is repeated until it finds nothing new. Processes that keep forking would make that endless.
 const WALKS_MAX: usize = 8;
 
+/// How often KILL is repeated. Repeating it catches a descendant that was forked while the others
+/// were being killed.
+pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A process group's id. It is 0 if the group's leader is outside this PID namespace, which rustix
+/// does not allow for.
+pub(super) type Group = nix::unistd::Pid;
+
+pub(super) fn group_of(process: Pid) -> Option<Group> {
+    nix::unistd::getpgid(Some(group_led_by(process))).ok()
+}
+
+fn group_led_by(process: Pid) -> Group {
+    Group::from_raw(process.as_raw_pid())
+}
+
 /// The command and all that it has started.
 #[derive(Debug)]
 pub(crate) struct Descendants {
     root: Pid,
-    /// The command's process group. The kernel signals the whole group at once, even while its
-    /// members fork.
-    group: Pid,
+    /// The command. If it has a process group of its own, this is that group's id too. The kernel
+    /// signals a whole group at once, even while its members fork.
+    command: Pid,
     /// Children of the root that do not descend from the command.
     strangers: Vec<Pid>,
-    /// The latest signal that asked the tree to end, and the process groups that have received it.
-    asked: Option<(Signal, Vec<Pid>)>,
+    /// Once the tree is asked to end, the process groups that have been asked.
+    asked: Option<Vec<Group>>,
     /// The tracker of descendants, which is needed only if the root is not a subreaper.
     lineage: Option<Lineage>,
     open_calls: OpenCalls,
@@ -44,10 +62,10 @@ struct Walk {
 impl Descendants {
     /// Creates the set of descendants for a root process that is a subreaper. Orphans are then
     /// adopted by the root, and stay in its tree.
-    pub(crate) fn new(root: Pid, group: Pid, strangers: Vec<Pid>, lease_file: &Path) -> Self {
+    pub(crate) fn new(root: Pid, command: Pid, strangers: Vec<Pid>, lease_file: &Path) -> Self {
         Self {
             root,
-            group,
+            command,
             strangers,
             asked: None,
             lineage: None,
@@ -58,17 +76,41 @@ impl Descendants {
 
     /// Creates the set of descendants for a watchdog that is not a subreaper. Orphans then leave
     /// its tree, so the descendants are tracked by scanning.
-    pub(crate) fn tracked(watchdog: Pid, group: Pid, lease_file: &Path) -> Self {
+    pub(crate) fn tracked(watchdog: Pid, command: Pid, lease_file: &Path) -> Self {
         Self {
-            lineage: Some(Lineage::new(watchdog, group, lease_file.as_os_str())),
-            ..Self::new(watchdog, group, Vec::new(), lease_file)
+            lineage: Some(Lineage::new(watchdog, command, lease_file.as_os_str())),
+            ..Self::new(watchdog, command, Vec::new(), lease_file)
         }
     }
 
     /// Whether the descendants are tracked by scanning. In that case, some may still be running
     /// when the root has no child left.
-    pub(crate) fn are_tracked(&self) -> bool {
+    fn are_tracked(&self) -> bool {
         self.lineage.is_some()
+    }
+
+    /// Whether all descendants are gone, given that the root has no child left.
+    pub(crate) fn none_has_left_the_tree(&mut self) -> bool {
+        if !self.are_tracked() {
+            return true;
+        }
+        let are_gone = self.are_gone();
+        if are_gone {
+            // A member of the group may fork and exit faster than a scan.
+            self.signal(Signal::KILL);
+        }
+        are_gone
+    }
+
+    /// The id that the command's own process group has, if there is one.
+    pub(crate) fn own_group(&self) -> Group {
+        group_led_by(self.command)
+    }
+
+    /// The root's children. After the command's exit, these are the processes without a parent.
+    pub(crate) fn orphans(&mut self) -> Vec<Pid> {
+        self.scan();
+        self.children(self.root)
     }
 
     /// Sends KILL, STOP or CONT to each descendant. Failures are ignored: the process has ended, or
@@ -81,9 +123,9 @@ impl Descendants {
             if self
                 .lineage
                 .as_ref()
-                .is_some_and(|lineage| lineage.has_group(self.group))
+                .is_some_and(|lineage| lineage.has_group(self.command))
             {
-                _ = kill_process_group(self.group, signal);
+                _ = kill_process_group(self.command, signal);
             }
             // After KILL or STOP, a process forks no more, so the list of its children is complete.
             let walk = self.walk_around_calls(|process| _ = kill_process(process, signal));
@@ -110,14 +152,17 @@ impl Descendants {
         self.spared.iter().any(has_ended)
     }
 
-    /// Asks the command's process group and [the orphans](Self::poll) to end.
+    /// Sends TERM to the descendants in the process groups of the command and of [the
+    /// orphans](Self::poll), except in the groups that have been `asked` already.
     ///
     /// Any other process group is left to its parent, unless the group has a stopped process. A
-    /// parent such as an init process or a nested `run` forwards the signal itself, and a second
-    /// signal would abort the child's cleanup.
-    pub(crate) fn ask_to_end(&mut self, signal: Signal) {
-        self.signal_group(signal);
-        self.asked = Some((signal, vec![self.group]));
+    /// parent such as an init process forwards the signal itself, and a second signal would abort the
+    /// child's cleanup.
+    pub(crate) fn ask_to_end(&mut self, asked: Vec<Group>) {
+        if !lists_processes() && asked.is_empty() {
+            self.signal_group_of(&[], Signal::TERM);
+        }
+        self.asked = Some(asked);
         // Signal the stopped processes too: they are woken next, and must not continue their work.
         let stopped = self
             .all()
@@ -126,58 +171,66 @@ impl Descendants {
         self.ask_groups_of(stopped.chain(self.children(self.root)).collect());
     }
 
-    pub(crate) fn asked_with(&self) -> Option<Signal> {
-        self.asked.as_ref().map(|(signal, _)| *signal)
+    /// Sends TERM to the descendants in these process groups that ignore `signal`.
+    pub(crate) fn ask_those_who_ignore(&mut self, signal: Signal, groups: &[Group]) {
+        self.ask(groups, |process| platform::ignores(process, signal));
     }
 
-    /// Looks for new descendants. If the tree has been asked to end, also sends that signal to each
-    /// process group in which a process has been orphaned since then. Call this regularly.
+    /// Looks for new descendants. If the tree has been asked to end, also asks each process group in
+    /// which a process has been orphaned since then. Call this regularly.
     pub(crate) fn poll(&mut self) {
         if self.asked.is_some() {
-            self.scan();
-            self.ask_groups_of(self.children(self.root));
+            let orphans = self.orphans();
+            self.ask_groups_of(orphans);
         } else if let Some(lineage) = &mut self.lineage {
             lineage.scan_if_due();
         }
     }
 
     fn ask_groups_of(&mut self, processes: Vec<Pid>) {
-        let Some((signal, mut asked)) = self.asked.take() else {
-            return;
-        };
-        let groups = processes
-            .into_iter()
-            .filter_map(|process| getpgid(Some(process)).ok());
+        let asked = self.asked.get_or_insert_default();
+        let groups = processes.into_iter().filter_map(group_of);
         let new: Vec<_> = groups.filter(|group| !asked.contains(group)).collect();
+        asked.extend(&new);
         if !new.is_empty() {
-            // List the processes before signalling any, so that a process which a signal handler
-            // starts for its cleanup does not get the signal.
-            for process in self.walk_around_calls(|_process| {}).found {
-                if getpgid(Some(process)).is_ok_and(|group| new.contains(&group)) {
-                    _ = kill_process(process, signal);
-                }
+            self.ask(&new, |_process| true);
+        }
+    }
+
+    /// Signals the processes one by one, because the caller's group has other members too.
+    fn ask(&mut self, groups: &[Group], is_meant: impl Fn(Pid) -> bool) {
+        // List the processes before signalling any, so that a process which a signal handler starts
+        // for its cleanup does not get the signal.
+        for process in self.walk_around_calls(|_process| {}).found {
+            if group_of(process).is_some_and(|group| groups.contains(&group)) && is_meant(process) {
+                _ = kill_process(process, Signal::TERM);
             }
         }
-        asked.extend(new);
-        self.asked = Some((signal, asked));
     }
 
-    /// Sends a signal to the command's process group only.
+    /// Sends a signal to the command's own process group, if it has one.
     pub(crate) fn signal_group(&mut self, signal: Signal) {
-        let found = self.all();
-        self.signal_group_of(&found, signal);
+        if !lists_processes() || self.all().iter().any(|process| self.is_in_group(*process)) {
+            _ = kill_process_group(self.command, signal);
+        }
     }
 
-    /// Signals the command's process group, but only if it still has a member. Once the group is
-    /// empty, the system may reuse its id for another group.
+    /// Signals what a walk may have missed: the command's own process group, but only if it still has
+    /// a member. Once the group is empty, the system may reuse its id for another group.
     fn signal_group_of(&self, found: &[Pid], signal: Signal) {
-        if !lists_processes() || found.iter().any(|process| self.is_in_group(*process)) {
-            _ = kill_process_group(self.group, signal);
+        if found.iter().any(|process| self.is_in_group(*process)) {
+            _ = kill_process_group(self.command, signal);
+        } else if !lists_processes() && kill_process_group(self.command, signal).is_err() {
+            let probe = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+            let is_child = waitid(WaitId::Pid(self.command), probe).is_ok();
+            if is_child {
+                _ = kill_process(self.command, signal);
+            }
         }
     }
 
     fn is_in_group(&self, process: Pid) -> bool {
-        getpgid(Some(process)) == Ok(self.group)
+        group_of(process) == Some(self.own_group())
     }
 
     /// Whether all descendants have exited and are reaped. Only the root, which reaps them, gets a
@@ -185,12 +238,12 @@ impl Descendants {
     pub(crate) fn are_gone(&mut self) -> bool {
         match lists_processes() {
             true => self.all().is_empty(),
-            false => test_kill_process_group(self.group) == Err(Errno::SRCH),
+            false => test_kill_process_group(self.command) == Err(Errno::SRCH),
         }
     }
 
     /// Lists the descendants, parents first.
-    fn all(&mut self) -> Vec<Pid> {
+    pub(crate) fn all(&mut self) -> Vec<Pid> {
         self.walk(|_descendants, _process| true)
     }
 
@@ -202,7 +255,8 @@ impl Descendants {
             // A gateway wrapper always leads its own process group, so only such leaders are looked
             // up in the open calls. The command's own group is therefore never spared, and for most
             // commands no file is read.
-            let is_leader = process != descendants.group && getpgid(Some(process)) == Ok(process);
+            let is_leader =
+                process != descendants.command && group_of(process) == Some(group_led_by(process));
             let list = || descendants.open_calls.wrappers();
             let is_spared = is_leader && wrappers.get_or_insert_with(list).contains(&process);
             match is_spared {

@@ -20,7 +20,7 @@ use crate::supervisor::open_calls;
 /// the session's id.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The file that `run` keeps locked.
+/// The file that the watchdog keeps locked.
 const LOCK: &str = "lock";
 
 /// A temporary folder that only its owner can read. Certificate and lease are replaced atomically, so
@@ -74,10 +74,7 @@ impl RunFolder {
     }
 
     fn with(first: RunFileValues) -> io::Result<Self> {
-        let folder = tempfile::Builder::new()
-            .prefix("epoch-")
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir()?;
+        let folder = private_folder()?;
         let files = RunFiles {
             certificate: folder.path().join("certificate"),
             bundles: folder.path().join("bundles"),
@@ -182,6 +179,17 @@ impl RunFiles {
     }
 }
 
+/// Creates a folder for temporary files. In a container with a read-only root, only `/dev/shm` has room
+/// for one.
+fn private_folder() -> io::Result<TempDir> {
+    let mut builder = tempfile::Builder::new();
+    let private = builder
+        .prefix("epoch-")
+        .permissions(Permissions::from_mode(0o700));
+    let in_memory = |error| private.tempdir_in("/dev/shm").or(Err(error));
+    private.tempdir().or_else(in_memory)
+}
+
 /// Creates and locks the file. If the file system has no locks, the file is removed again, and `held`
 /// relies on the lease's deadline alone.
 fn lock(path: &Path) -> Option<File> {
@@ -190,7 +198,7 @@ fn lock(path: &Path) -> Option<File> {
     locked.ok().map(|()| file)
 }
 
-/// Whether the `run` that wrote a lease file was killed. If so, nobody renews that lease or would
+/// Whether the watchdog that wrote a lease file was killed. If so, nobody renews that lease or would
 /// notice a revoke.
 pub(crate) fn is_abandoned(lease: &Path) -> bool {
     let lock = File::open(lease.with_file_name(LOCK));

@@ -28,6 +28,12 @@ impl GracePeriod {
         self.given.unwrap_or(DEFAULT)
     }
 
+    /// Returns the grace period after a TERM from the caller. By default it has no end, because a
+    /// caller such as systemd has a limit of its own.
+    pub(crate) fn after_term(self) -> Duration {
+        self.given.unwrap_or(Duration::MAX)
+    }
+
     /// Returns the grace period that applies if the lease is not renewed. The command gets TERM
     /// this long before the lease ends, and KILL when it ends.
     pub(crate) fn before_expiry(self) -> Duration {

@@ -34,11 +34,6 @@ impl LeaseDeadline {
         }
     }
 
-    /// The deadline that is `time` from now.
-    pub(crate) fn after(time: Duration) -> Self {
-        Self(boot_ms().saturating_add(ms(time)))
-    }
-
     pub(crate) fn to_text(self) -> String {
         format!("{FORMAT} {}\n", self.0)
     }

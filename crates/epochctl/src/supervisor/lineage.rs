@@ -1,7 +1,7 @@
 //! Tracks the command's descendants on a system without subreapers, where an orphan leaves the tree.
 //!
-//! A process counts as a descendant (a *member*) if it was one at the last scan, if its parent is
-//! one, if a member has created its process group, or if it has inherited the command's
+//! A process counts as a descendant (a *member*) if it is the command, if it was a member at the last
+//! scan, if its parent is one, if a member has created its process group, or if it has inherited the command's
 //! `EPOCH_LEASE_FILE`.
 
 use std::ffi::{OsStr, OsString};
@@ -23,8 +23,9 @@ const GROUPS_VALID_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Lineage {
-    /// The watchdog's id. It has the mark in its environment, but is not a member.
     watchdog: Pid,
+    /// The command, until the first scan has found it or missed it.
+    command: Option<Pid>,
     mark: OsString,
     members: Vec<Process>,
     /// The process groups that members have created, or may create before the next scan.
@@ -36,6 +37,7 @@ impl Lineage {
     pub(crate) fn new(watchdog: Pid, command: Pid, lease_file: &OsStr) -> Self {
         Self {
             watchdog,
+            command: Some(command),
             mark: [LEASE_VARIABLE.as_ref(), lease_file].join(OsStr::new("=")),
             members: Vec::new(),
             groups: vec![command],
@@ -63,12 +65,10 @@ impl Lineage {
     }
 
     fn update(&mut self, mut others: Vec<Process>) {
-        others.retain(|process| process.id != self.watchdog);
-        let known = std::mem::take(&mut self.members);
+        let (known, command) = (std::mem::take(&mut self.members), self.command.take());
         let is_known = |process: &Process| {
-            known
-                .iter()
-                .any(|old| (old.id, old.started) == (process.id, process.started))
+            let is_same = |old: &Process| (old.id, old.started) == (process.id, process.started);
+            command == Some(process.id) || known.iter().any(is_same)
         };
         if self.scanned.elapsed() > GROUPS_VALID_FOR {
             // Keep a group only if it still contains a known member or the command itself. The
@@ -147,7 +147,7 @@ mod tests {
             started,
             parent: Some(pid(parent)),
             group: pid(group),
-            is_marked: id == 10,
+            is_marked: false,
         };
         lineage.update(table.iter().map(process).collect());
         let mut ids: Vec<_> = lineage

@@ -1,54 +1,124 @@
-//! Defines the messages that `run` and its watchdog send each other over their socket.
+//! Starts the watchdog and the witness, and defines the messages on the socket that joins them with
+//! `run`.
 //!
-//! `run` sends the command's standard input, an [`Assignment`], and from then on the lease's
-//! deadline. The watchdog sends [`Report`]s. Each message but the first is a line of JSON. Both
+//! `run` sends its standard input and an [`Assignment`]. From then on, it and the witness send
+//! [`Notice`]s, and the watchdog sends [`Report`]s. Each message but the first is a line of JSON. All
 //! ends are the same executable file, so the format need not be stable.
 
+use std::env;
 use std::ffi::OsString;
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io::{self, BufRead as _, BufReader, IoSlice, IoSliceMut, Write as _};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::time::Duration;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 
-use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
+use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
+
+use crate::supervisor::platform;
+
+/// Neither the watchdog's name nor its arguments contain "epochctl" or the command. So killing
+/// processes by those words leaves it to end the rest.
+const WATCHDOG: &str = "epoch-watchdog";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Assignment {
-    pub(crate) program: OsString,
-    pub(crate) arguments: Vec<OsString>,
-    /// The first [`LeaseDeadline`](crate::supervisor::lease_deadline::LeaseDeadline).
-    pub(crate) deadline_ms: u64,
-    /// The time between TERM and KILL if `run` dies.
-    pub(crate) grace: Duration,
+    /// The process id of `run`.
+    pub(super) run: i32,
+    /// The command line of `run`.
+    pub(crate) line: Vec<OsString>,
+    /// The signals that the watchdog must catch before it unblocks them.
+    pub(super) caught: Vec<i32>,
+}
+
+/// A process has received the signal with this number.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Notice {
+    Run(i32),
+    Witness(i32),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Report {
-    /// The command runs under this process id, which is its group's too.
-    Started(i32),
-    NotStarted {
-        is_missing: bool,
-        why: String,
-    },
-    /// The command used the terminal, and was stopped. Sent once.
-    StoppedByTerminal,
-    /// `run` was stopped, so the watchdog has stopped all descendants.
-    Paused,
-    /// The lease has ended, so the watchdog kills all descendants.
-    Expired,
-    /// The command has exited, and has left descendants behind.
-    CommandExited,
-    /// The watchdog has no child left. The value is the command's exit code, or 128 plus its fatal
-    /// signal.
-    AllExited(u8),
+pub(super) enum Report {
+    /// The command runs under this process id.
+    Started { command: i32, lease_file: OsString },
+    /// Asks `run` and the witness each for a notice of [`ECHO`](super::signals::ECHO), which comes
+    /// after the notices of all signals that they have received so far.
+    Ask,
+    /// No descendant is left, and `run` must exit with this code.
+    Exit(u8),
 }
 
-pub(crate) fn line(message: &impl Serialize) -> Vec<u8> {
+/// The watchdog's end of the socket.
+#[derive(Debug)]
+pub(crate) struct WatchdogLink {
+    pub(crate) assignment: Assignment,
+    pub(super) socket: UnixStream,
+    /// The notices that were read along with the assignment.
+    pub(super) read_ahead: Vec<u8>,
+}
+
+impl WatchdogLink {
+    /// Starts a watchdog at the other end of `socket`.
+    pub(super) fn spawn(
+        socket: &mut UnixStream,
+        other_end: UnixStream,
+        assignment: &Assignment,
+    ) -> io::Result<Pid> {
+        let watchdog = own_program_as(WATCHDOG)
+            .stdin(OwnedFd::from(other_end))
+            .spawn()?;
+        send_file(&*socket, io::stdin().as_fd())?;
+        socket.write_all(&line(assignment))?;
+        Ok(Pid::from_child(&watchdog))
+    }
+
+    /// If this process was started as a watchdog, reads its assignment, and takes over the standard
+    /// input of `run`.
+    pub(crate) fn accept() -> Option<io::Result<Self>> {
+        was_started_as(WATCHDOG).then(|| {
+            let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+            nix::unistd::dup2_stdin(receive_file(&socket)?)?;
+            let (mut reader, mut first) = (BufReader::new(&socket), String::new());
+            reader.read_line(&mut first)?;
+            Ok(Self {
+                assignment: serde_json::from_str(&first)?,
+                read_ahead: reader.buffer().to_vec(),
+                socket,
+            })
+        })
+    }
+
+    /// Tells `run` its exit code.
+    pub(crate) fn exit(self, code: u8) {
+        send(&self.socket, &Report::Exit(code));
+    }
+}
+
+/// The command line that starts this program under another name.
+pub(super) fn own_program_as(name: &str) -> Command {
+    let by_name = || env::args_os().next().unwrap_or_default().into();
+    let mut command = Command::new(platform::own_program().unwrap_or_else(by_name));
+    command.arg0(name);
+    command
+}
+
+/// Whether this process was started under `name`. If so, `pkill` and `top` know it by that name too.
+pub(super) fn was_started_as(name: &str) -> bool {
+    let is_named = env::args_os().next().is_some_and(|own| own == name);
+    if is_named {
+        platform::set_process_name(name);
+    }
+    is_named
+}
+
+fn line(message: &impl Serialize) -> Vec<u8> {
     // Numbers and strings always serialise.
     let mut line = serde_json::to_vec(message).unwrap_or_default();
     line.push(b'\n');
@@ -57,13 +127,12 @@ pub(crate) fn line(message: &impl Serialize) -> Vec<u8> {
 
 /// Sends a short message whole, or not at all. It never blocks: the other end may be stopped.
 ///
-/// macOS ignores `DONTWAIT`. But the socket of `run` is non-blocking, and the watchdog's few
-/// reports fit into the buffer.
-pub(crate) fn send(socket: impl AsFd, message: &impl Serialize) {
+/// macOS ignores `DONTWAIT`. But the watchdog's end is non-blocking, and the others may wait.
+pub(super) fn send(socket: impl AsFd, message: &impl Serialize) {
     _ = rustix::net::send(socket, &line(message), SendFlags::DONTWAIT);
 }
 
-pub(crate) fn send_file(socket: impl AsFd, file: BorrowedFd<'_>) -> io::Result<()> {
+fn send_file(socket: impl AsFd, file: BorrowedFd<'_>) -> io::Result<()> {
     let files = [file];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -74,7 +143,7 @@ pub(crate) fn send_file(socket: impl AsFd, file: BorrowedFd<'_>) -> io::Result<(
     Ok(())
 }
 
-pub(crate) fn receive_file(socket: impl AsFd) -> io::Result<OwnedFd> {
+fn receive_file(socket: impl AsFd) -> io::Result<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut byte = [0];
@@ -84,9 +153,5 @@ pub(crate) fn receive_file(socket: impl AsFd) -> io::Result<OwnedFd> {
         RecvAncillaryMessage::ScmRights(mut files) => files.next(),
         _ => None,
     });
-    let file = file.ok_or(io::ErrorKind::UnexpectedEof)?;
-    // Set close-on-exec afterwards, because macOS cannot set it while receiving. No other thread
-    // starts a process meanwhile.
-    fcntl_setfd(&file, FdFlags::CLOEXEC)?;
-    Ok(file)
+    Ok(file.ok_or(io::ErrorKind::UnexpectedEof)?)
 }

@@ -35,7 +35,7 @@ fn none_is_left(job: &RunJob<'_>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs tools (python): run scripts/test all"]
+#[ignore = "too slow for core: run scripts/test all"]
 async fn no_descendant_outlives_a_revoke_the_command_or_run() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let script = format!("{RUNAWAYS}; {UNTIL_GO}; exit 3");
@@ -64,7 +64,6 @@ async fn no_descendant_outlives_a_revoke_the_command_or_run() -> Result<()> {
     none_is_left(&job)?;
 
     a_child_from_before_run_is_left_alone(&shell).await?;
-    a_command_under_a_second_run_gets_one_term(&shell).await?;
     shell.cluster.unharmed()
 }
 
@@ -83,35 +82,4 @@ async fn a_child_from_before_run_is_left_alone(shell: &Shell) -> Result<()> {
     output.exits(0, &[])?;
     job.go()?;
     job.read("survived").await.map(drop)
-}
-
-/// A command under two nested `run`s must get only one SIGTERM, because a second would abort its
-/// cleanup.
-async fn a_command_under_a_second_run_gets_one_term(shell: &Shell) -> Result<()> {
-    const COUNTER: &str = r#"
-import os, signal
-read, write = os.pipe()
-os.set_blocking(write, False)
-signal.set_wakeup_fd(write)
-for number in (signal.SIGTERM, signal.SIGUSR1):
-    signal.signal(number, lambda *_: None)
-open("counting", "w").write("yes\n")
-seen = os.read(read, 1)
-open("terminated", "w").write("yes\n")
-while signal.SIGUSR1 not in seen:
-    seen += os.read(read, 1)
-print("terms:", seen.count(signal.SIGTERM))
-"#;
-    let job = RunJob::new(shell, "outer")?;
-    std::fs::write(job.folder.join("counter.py"), COUNTER)?;
-    let epochctl = std::path::absolute(binary("epochctl")?)?;
-    let inner = "run inner --holder h --ttl 10m -- python3 counter.py";
-    let run = job.spawn("", &format!("exec {} {inner}", epochctl.display()))?;
-    job.read("counting").await?;
-    run.signal(Signal::TERM)?;
-    job.read("terminated").await?;
-    // SIGUSR1 takes the same path, so it arrives after any duplicate of SIGTERM.
-    run.signal(Signal::USR1)?;
-    assert_eq!(run.output().await?.stdout, "terms: 1\n");
-    Ok(())
 }

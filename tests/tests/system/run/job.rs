@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use epoch_tests::command_line::Subprocess;
 use epoch_tests::shell::Shell;
 use epoch_tests::wait;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
 use tokio::process::Command;
 
 /// Writes the script's process id to `ready`, and runs until the test calls [`RunJob::go`].
@@ -36,6 +36,39 @@ pub(super) async fn until_state(pid: impl ToString, state: char) -> Result<()> {
         Ok(())
     })
     .await
+}
+
+pub(super) fn pid(id: impl ToString) -> Result<Pid> {
+    Pid::from_raw(id.to_string().parse()?).context("process id 0")
+}
+
+/// Lists a process and its descendants, parents first.
+fn family(id: String) -> Vec<String> {
+    let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
+    let children = children.unwrap_or_default();
+    let below = (children.split_whitespace()).flat_map(|child| family(child.to_owned()));
+    std::iter::once(id).chain(below).collect()
+}
+
+pub(super) fn watchdog_of(run: &Subprocess) -> Result<String> {
+    let is_watchdog = |id: &String| {
+        fs::read_to_string(format!("/proc/{id}/comm")).is_ok_and(|name| name == "epoch-watchdog\n")
+    };
+    let found = family(run.id()?.to_string()).into_iter().find(is_watchdog);
+    found.context("no watchdog")
+}
+
+pub(super) fn signal_group(run: &Subprocess, signal: Signal) -> Result<()> {
+    Ok(kill_process_group(pid(run.id()?)?, signal)?)
+}
+
+/// Signals `run` and then each of its descendants, as systemd does.
+pub(super) fn signal_all(run: &Subprocess, signal: Signal) -> Result<()> {
+    for member in family(run.id()?.to_string()) {
+        // A short-lived process may have ended meanwhile.
+        _ = kill_process(pid(member)?, signal);
+    }
+    Ok(())
 }
 
 impl<'a> RunJob<'a> {
@@ -80,8 +113,8 @@ impl<'a> RunJob<'a> {
     fn in_folder(&self, env: Option<&str>, line: &str, script: &str) -> Result<Command> {
         let mut command = self.shell.command_under(env, line)?;
         command.arg(script).current_dir(&self.folder);
-        // Use the job's folder as `TMPDIR`, because a `run` that is killed leaves its own folder
-        // behind.
+        // Use the job's folder as `TMPDIR`, because a `run` that is killed together with its
+        // watchdog leaves its own folder behind.
         command.env("TMPDIR", &self.folder);
         Ok(command)
     }
@@ -96,6 +129,19 @@ impl<'a> RunJob<'a> {
         self.read("ready").await.map(|_pid| run)
     }
 
+    /// Like [`start`](Self::start), in a process group of its own, as a shell with job control does.
+    pub(super) async fn start_as_group(&self, flags: &str, script: &str) -> Result<Subprocess> {
+        let run = Subprocess::spawn(self.command(flags, script)?.process_group(0))?;
+        self.read("ready").await?;
+        let watchdog = pid(watchdog_of(&run)?)?;
+        wait::until("the watchdog has left the group", async || {
+            ensure!(getpgid(Some(watchdog))? == watchdog);
+            Ok(())
+        })
+        .await?;
+        Ok(run)
+    }
+
     /// Starts a script that keeps writing the file `beat` from another process session. Then stops
     /// the script's `run` with `signal`.
     pub(super) async fn suspended(&self, flags: &str, signal: Signal) -> Result<Subprocess> {
@@ -105,9 +151,8 @@ impl<'a> RunJob<'a> {
             setsid sh -c 'echo $$ > ready
                 until test -e go; do echo > beat; sleep 0.02 & wait; done' &
             wait; exit 7";
-        // Start `run` in its own process group, as a shell with job control does. Otherwise the
-        // kernel may discard SIGTSTP.
-        let run = Subprocess::spawn(self.command(flags, script)?.process_group(0))?;
+        // In the tests' own process group, the kernel may discard SIGTSTP.
+        let run = self.start_as_group(flags, script).await?;
         self.read("beat").await?;
         run.signal(signal)?;
         until_state(self.read("ready").await?, 'T').await?;

@@ -11,7 +11,7 @@ use epoch_tests::shell::Shell;
 use rustix::process::Signal;
 
 use super::behind_a_proxy;
-use super::job::{RunJob, UNTIL_GO};
+use super::job::{RunJob, UNTIL_GO, signal_group, until_state};
 
 /// The exit code of `run` after a loss.
 pub(super) const LOST: i32 = 124;
@@ -69,7 +69,7 @@ async fn a_revoke_ends_the_command_even_if_nobody_reads_the_messages() -> Result
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "too slow for core: run scripts/test all"]
-async fn a_command_that_stalls_or_whose_run_is_stopped_loses_its_scope() -> Result<()> {
+async fn a_stall_or_a_stop_loses_the_scope_but_ctrl_z_does_not() -> Result<()> {
     const TTL: &str = "--ttl 3s";
     let mut shell = Shell::with_nodes(1).await?;
     // The command reports progress for longer than the stall limit and the TTL together, and then
@@ -78,6 +78,17 @@ async fn a_command_that_stalls_or_whose_run_is_stopped_loses_its_scope() -> Resu
     let work = "for step in $(seq 100); do touch $EPOCH_PROGRESS_FILE; sleep 0.05; done";
     let flags = format!("{TTL} --stall-limit 1s");
     let stalls_run = stalls.spawn(&flags, &format!("{work}; {UNTIL_GO}"))?;
+
+    let (kept, revoked) = (
+        RunJob::new(&shell, "kept")?,
+        RunJob::new(&shell, "revoked")?,
+    );
+    let kept_run = after_ctrl_z(&kept, TTL).await?;
+    let revoked_run = after_ctrl_z(&revoked, TTL).await?;
+    shell.json("revoke revoked").await?;
+    revoked.ends("ready").await?;
+    signal_group(&revoked_run, Signal::CONT)?;
+    revoked_run.output().await?.exits(LOST, &["SUPERSEDED"])?;
 
     // The command is killed when its lease ends, while `run` is still stopped.
     let stopped = RunJob::new(&shell, "stopped")?;
@@ -90,7 +101,22 @@ async fn a_command_that_stalls_or_whose_run_is_stopped_loses_its_scope() -> Resu
         stalls.folder.join("ready").exists(),
         "it was ended while it worked"
     );
+
+    // This command has been suspended for longer than those whose leases have ended.
+    kept.go()?;
+    signal_group(&kept_run, Signal::CONT)?;
+    kept_run.output().await?.exits(0, &[])?;
     shell.cluster.unharmed()
+}
+
+async fn after_ctrl_z(job: &RunJob<'_>, flags: &str) -> Result<Subprocess> {
+    // A shell that is stopped in the middle of a vfork never shows state `T`, and `sleep &` forks.
+    let script = "echo $$ > ready; until test -e go; do sleep 0.05 & wait; done";
+    let run = job.start_as_group(flags, script).await?;
+    signal_group(&run, Signal::TSTP)?;
+    until_state(job.read("ready").await?, 'T').await?;
+    until_state(run.id()?, 'T').await?;
+    Ok(run)
 }
 
 #[tokio::test(flavor = "multi_thread")]

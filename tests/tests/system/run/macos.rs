@@ -6,9 +6,8 @@ use epoch_tests::command_line::Subprocess;
 use epoch_tests::shell::Shell;
 use rustix::process::{Signal, kill_process};
 
-use super::job::{RunJob, UNTIL_GO};
+use super::job::{RunJob, UNTIL_GO, pid};
 use super::loss::LOST;
-use super::watchdog::pid;
 
 /// A script that starts three processes that ignore TERM. Each of them can be found in only one
 /// way.

@@ -18,8 +18,12 @@ async fn ends(job: &RunJob<'_>, run: Subprocess, signals: &[Signal], code: i32) 
     for signal in signals {
         run.signal(*signal)?;
     }
-    let checked = run.output().await?.exits(code, &[]);
-    checked.context(job.scope.to_owned())?;
+    let output = run.output().await?;
+    // If one of these has ended the command, it ends `run` too.
+    let dies_too = [Signal::TERM, Signal::INT, Signal::HUP].map(|it| 128 + it.as_raw());
+    let is_signalled = signals.iter().any(|it| 128 + it.as_raw() == code);
+    let expected = (!is_signalled || !dies_too.contains(&code)).then_some(code);
+    ensure!(output.code == expected, "{}: {output:?}", job.scope);
     job.has_ended("ready").await?;
     job.is_released().await
 }
@@ -36,34 +40,25 @@ async fn signals_reach_the_command_and_the_scope_is_released_after_it() -> Resul
     }
 
     let job = RunJob::new(&shell, "killed-after-the-grace")?;
-    let run = job.spawn("--grace 200ms", &format!("trap '' INT; {UNTIL_GO}"))?;
-    ends(&job, run, &[int], 137).await?;
+    let run = job.spawn("--grace 200ms", &format!("trap '' TERM; {UNTIL_GO}"))?;
+    ends(&job, run, &[term], 137).await?;
 
     let job = RunJob::new(&shell, "stopped")?;
     let run = job.spawn("--grace 10m", "echo $$ > ready; kill -STOP $$")?;
     until_state(job.read("ready").await?, 'T').await?;
     ends(&job, run, &[term], 143).await?;
 
-    // The command never gets the terminal, so after these signals it would stay stopped forever.
-    // `run` ends it instead.
-    for name in ["TTIN", "TTOU"] {
-        let job = RunJob::new(&shell, name)?;
-        let run = job.spawn("", &format!("echo $$ > ready; kill -{name} $$"))?;
-        ends(&job, run, &[], 143).await?;
-    }
-
     let job = RunJob::new(&shell, "signals-its-parent")?;
     let run = job.spawn("", "echo $$ > ready; kill -TERM $PPID; exec sleep 600")?;
     ends(&job, run, &[], 143).await?;
 
-    // SIGUSR1 and SIGUSR2 start no grace period. To show that, their handlers take longer than the
-    // grace period.
+    // Only SIGTERM starts the grace period. To show that, these handlers take longer than it.
     let job = RunJob::new(&shell, "user-signals")?;
-    let traps = r#"for name in USR1 USR2; do trap "sleep 0.3; echo > $name" $name; done"#;
+    let traps = r#"for name in USR1 INT HUP; do trap "sleep 0.3; echo > $name" $name; done"#;
     let run = job
         .start("--grace 100ms", &format!("{traps}; {UNTIL_GO}; exit 7"))
         .await?;
-    for (signal, name) in [(Signal::USR1, "USR1"), (Signal::USR2, "USR2")] {
+    for (signal, name) in [(Signal::USR1, "USR1"), (int, "INT"), (hup, "HUP")] {
         run.signal(signal)?;
         job.read(name).await?;
     }
@@ -129,9 +124,8 @@ async fn a_suspended_command_resumes(job: &RunJob<'_>, signal: Signal) -> Result
 async fn no_signal_to_run_leaves_the_command_running() -> Result<()> {
     use Signal as S;
     let mut shell = Shell::with_nodes(1).await?;
-    let harmless = [S::CHILD, S::CONT, S::URG, S::WINCH, S::PIPE];
+    let harmless = [S::CHILD, S::CONT, S::URG, S::WINCH, S::PIPE, S::VTALARM];
     let stopping = [S::STOP, S::TSTP, S::TTIN, S::TTOU];
-    let forwarded = [S::TERM, S::INT, S::HUP, S::QUIT, S::USR1, S::USR2];
     // Rust's handler for stack overflows swallows the first SEGV or BUS.
     let crashing = [S::KILL, S::ILL, S::TRAP, S::FPE, S::SYS, S::SEGV, S::BUS];
     let check = async |number: i32| {
@@ -150,11 +144,10 @@ async fn no_signal_to_run_leaves_the_command_running() -> Result<()> {
             let kill = format!("kill -{number} {id}");
             command_line::run(Command::new("sh").args(["-c", &kill])).await
         };
-        send().await?.exits(0, &[])?;
-        if is_in(&harmless) {
+        // Real-time signals are not passed on.
+        if is_in(&harmless) || number > 31 {
+            send().await?.exits(0, &[])?;
             ends(&job, run, &[S::INT], 128 + S::INT.as_raw()).await?;
-        } else if is_in(&forwarded) {
-            ends(&job, run, &[], 128 + number).await?;
         } else if is_in(&crashing) {
             wait::until("run has died", async || {
                 send().await?;
@@ -163,13 +156,13 @@ async fn no_signal_to_run_leaves_the_command_running() -> Result<()> {
             .await?;
             assert_eq!(run.output().await?.code, None);
         } else {
-            ends(&job, run, &[], 128 + S::TERM.as_raw()).await?;
+            let signal = S::from_named_raw(number).context("no name")?;
+            ends(&job, run, &[signal], 128 + number).await?;
         }
         job.has_ended("daemon").await
     };
-    // The C library reserves the signals 32 and 33. They are left out, because they either crash
-    // `run` or are ignored.
-    let numbers: Vec<_> = (1..=31).chain(34..=64).collect();
+    // The C library reserves the signals 32 and 33. The other real-time signals are all alike.
+    let numbers: Vec<_> = (1..=31).chain([34, 64]).collect();
     for numbers in numbers.chunks(8) {
         let checks = numbers.iter().map(async |&number| {
             let checked = Box::pin(check(number)).await;

@@ -62,7 +62,7 @@ async fn steps_beside_each_other_share_one_epoch_however_they_end_until_it_is_re
     )?;
     job.read("second").await?;
     cancelled.signal(Signal::TERM)?;
-    cancelled.output().await?.exits(143, &[])?;
+    assert_eq!(cancelled.output().await?.code, None);
     assert_eq!(shell.json("get job").await?["epoch"], shared);
 
     assert_eq!(shell.json(RELEASE).await?["released"], true);
@@ -92,7 +92,7 @@ async fn a_first_step_that_leaves_no_handle_does_not_keep_the_scope() -> Result<
         output.exits(2, &[named])?;
         assert_eq!(output.stdout, "");
     }
-    for (script, code) in [("exit 7", 7), ("mkdir grant", 125)] {
+    for (script, code) in [("exit 7", 7), ("rm grant; mkdir grant", 125)] {
         job.spawn(DETACH, script)?
             .output()
             .await?

@@ -44,20 +44,23 @@ The command's environment:
   It lacks EPOCHCTL_SESSION, EPOCHCTL_OPEN_ID, EPOCHCTL_DATABASE, EPOCHCTL_KEYS, EPOCHD_TICKET,
   EPOCHD_TICKET_FILE, and a URL in EPOCH_LEDGER.
 
+The terminal and signals:
+  The command has the terminal, and gets each signal once. Ctrl-C, Ctrl-Z and fg work as without
+  `run`, and the scope stays held meanwhile. STOP freezes the command and the keepalives, as a
+  paused machine would.
+
 How the command is stopped:
-  The command has no terminal. `run` stops it together with all its descendants, whatever their
-  process group or session, and releases the scope when all have exited.
+  `run` stops the command together with all its descendants, whatever their process group or session,
+  and releases the scope when all have exited.
   - If the lease is not renewed, they get TERM, and KILL before anyone else can hold the scope.
   - If the scope is lost in another way, or `run` is killed, they get TERM, and KILL 1s later.
-  - `run` forwards TERM, INT, HUP and QUIT. For ALRM and other signals that would end `run`, it
-    sends TERM. KILL follows after --grace. USR1 and USR2 are forwarded, and no KILL follows.
-  - Ctrl-Z and STOP suspend the command too. It resumes only if it still holds the scope.
+  - What the command leaves behind gets TERM, and KILL after --grace.
   - `epoch-gateway stdio` and its server may first finish a tool call, within the call's time-out.
 
 Exit codes:
   The command's own code, or 2 (wrong arguments), 124 (the scope was lost while the command ran),
-  125 (not acquired or resumed, or `run` itself failed), 126 (cannot execute) or
-  127 (command not found).";
+  125 (not acquired or resumed, or `run` itself failed), 126 (cannot execute),
+  127 (command not found) or 128 + N (ended by signal N).";
 
 /// Hold a scope while a command runs.
 ///
@@ -79,8 +82,9 @@ pub(crate) struct RunArgs {
     /// the leader.
     #[arg(long, value_parser = ttl)]
     pub(super) ttl: Option<Duration>,
-    /// How long the command has between TERM and KILL. Default: 10s. If the lease is not renewed, the
-    /// command has at most a quarter of the TTL. Once the scope is lost, it has at most 1s.
+    /// How long the command has between TERM and KILL. Default: 10s, and no limit after your own TERM.
+    /// If the lease is not renewed, the command has at most a quarter of the TTL. Once the scope is
+    /// lost, it has at most 1s.
     #[arg(long, value_parser = epoch_proto::duration::parse, value_name = "DURATION")]
     pub(super) grace: Option<Duration>,
     /// Stop renewing the lease if the command has not touched EPOCH_PROGRESS_FILE for this long: from
@@ -94,7 +98,8 @@ pub(crate) struct RunArgs {
     #[arg(value_name = "UUID", conflicts_with = "any")]
     pub(super) open_id: Option<OpenId>,
     /// If the command succeeds, leave the scope held, and write the grant's handle to FILE for later
-    /// steps. Needs --ttl, which is the longest pause between two steps.
+    /// steps. Each run of a pipeline needs its own FILE. Needs --ttl, which is the longest pause between
+    /// two steps.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["stall_limit", "open_id"])]
     pub(super) detach: Option<PathBuf>,
     /// Run the command under the grant whose handle is in FILE, and leave the scope held. If that

@@ -1,5 +1,7 @@
 //! The errors of `run`. Their exit codes begin at 124, so that they differ from the command's own.
 
+use std::io;
+
 use epoch_client::{Error, ErrorKind, Grant, GrantLoss};
 use epoch_core::Reason;
 
@@ -44,9 +46,8 @@ pub(super) fn not_detached(error: Error) -> CliError {
 
 pub(super) fn not_started(error: StartError) -> CliError {
     let (code, next_step) = match error {
-        StartError::NoCommand => return CliError::usage(error, "name one after --"),
         StartError::Watchdog(_) => (RUN_FAILED, "try again"),
-        StartError::NotStarted { is_missing, .. } => match is_missing {
+        StartError::NotStarted { ref error, .. } => match error.kind() == io::ErrorKind::NotFound {
             true => (RUN_NOT_FOUND, "check its name and PATH"),
             false => (RUN_CANNOT_EXECUTE, "check that it is executable"),
         },
@@ -55,8 +56,17 @@ pub(super) fn not_started(error: StartError) -> CliError {
     CliError::local(error, next_step).with_code(code)
 }
 
+pub(super) fn not_supervised(error: io::Error) -> CliError {
+    not_started(StartError::Watchdog(error))
+}
+
+pub(super) fn run_died() -> CliError {
+    run_failed(CliError::local("`epochctl run` was killed", AFTER_LOSS))
+}
+
 pub(super) fn watchdog_died() -> CliError {
-    let message = "the command was killed, because its parent process epoch-watchdog has died";
+    let message = "epoch-watchdog has died, so the command was killed or not started, and its \
+                   session is left to expire";
     let next_step = "check what killed that process, and the limits on memory and processes";
     run_failed(CliError::local(message, next_step))
 }

@@ -6,17 +6,13 @@ use std::time::Duration;
 use crate::args::TTL_MAX;
 use crate::output::remark;
 use crate::supervisor::{GracePeriod, Intervention};
-use crate::{stderr, times};
+use crate::times;
 
 pub(super) fn intervention(intervention: Intervention) {
     match intervention {
         Intervention::EndingLeftovers => {
             remark("the command has ended; what it left behind is told to stop");
         }
-        Intervention::EndingAfterTerminalUse => remark(
-            "the command was stopped as it used the terminal (/dev/tty, or output under \
-             `stty tostop`), which it does not have under `run`; it is told to stop",
-        ),
         Intervention::EndingAfterLoss => remark("the grant is lost; the command is told to stop"),
         Intervention::EndingBeforeExpiry { left, is_stalled } => {
             let why = match is_stalled {
@@ -30,14 +26,6 @@ pub(super) fn intervention(intervention: Intervention) {
         }
         Intervention::KilledAfterLoss => remark("the grant is lost; the command is killed"),
         Intervention::KilledAfterGrace => remark("the grace is over; the command is killed"),
-        Intervention::Paused { left } => {
-            remark(format!(
-                "stopped, with the command; without `fg` or `bg` the scope is lost in {}",
-                times::human(left)
-            ));
-            // Flush now, because this process is about to suspend itself.
-            stderr::flush();
-        }
     }
 }
 

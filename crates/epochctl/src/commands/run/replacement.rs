@@ -4,7 +4,6 @@
 //! Otherwise a job system would count a replaced attempt's success as the whole job's. The loss
 //! signal is not enough: a command whose write is refused can exit before the signal arrives.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use epoch_client::{Error, Grant};
@@ -12,7 +11,7 @@ use epoch_core::Reason;
 
 use super::errors::run_failed;
 use crate::exit::{CliError, CliResult, RUN_LOST};
-use crate::supervisor::signals::CaughtSignals;
+use crate::supervisor::Caller;
 
 /// If the command has failed, how long to wait for the cluster to say whether the attempt was replaced.
 /// After a success, `run` waits until the call's deadline.
@@ -20,20 +19,20 @@ const EXPLAIN_WITHIN: Duration = Duration::from_secs(3);
 
 /// Returns `result`, or an error if the grant's attempt has been replaced.
 pub(super) async fn unless_replaced(
-    result: CliResult<ExitCode>,
+    result: CliResult<u8>,
     grant: &Grant,
-    signals: &mut CaughtSignals,
-) -> CliResult<ExitCode> {
+    caller: &mut Caller,
+) -> CliResult<u8> {
     if grant.task().is_none() {
         return result;
     }
-    let is_success = result.as_ref().is_ok_and(|code| *code == ExitCode::SUCCESS);
+    let is_success = matches!(result, Ok(0));
     let limit = if is_success {
         Duration::MAX
     } else {
         EXPLAIN_WITHIN
     };
-    let why_unknown = match signals.clean_up(limit, Box::pin(replacement(grant))).await {
+    let why_unknown = match caller.clean_up(limit, Box::pin(replacement(grant))).await {
         Some(Ok(None)) => return result,
         Some(Ok(Some(what))) => {
             let message = format!("{what} while the command ran");

@@ -1,5 +1,6 @@
 //! The session in which `run` holds its scope.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_client::{
@@ -10,7 +11,9 @@ use tokio::time::{sleep, timeout};
 
 use super::args::RunArgs;
 use super::errors::not_acquired;
+use super::steps;
 use crate::exit::{CliError, CliResult};
+use crate::handle_file::{HandleFile, PipelineState};
 use crate::holder;
 use crate::not_granted::{Wanted, WantedScopes};
 use crate::output::remark;
@@ -28,6 +31,8 @@ pub(super) struct RunSession<'a> {
     args: &'a RunArgs,
     scopes: WantedScopes<'a>,
     kind: SessionKind<'a>,
+    /// The file of `--detach`.
+    file: Option<Arc<HandleFile>>,
 }
 
 #[derive(Debug)]
@@ -50,14 +55,20 @@ struct OpenIdSession<'a> {
 }
 
 impl<'a> RunSession<'a> {
+    /// `process` is the id that the default holder has in its name.
     pub(super) async fn open(
         client: &'a Client,
         args: &'a RunArgs,
         scopes: WantedScopes<'a>,
+        file: Option<Arc<HandleFile>>,
+        process: u32,
     ) -> CliResult<Self> {
+        if let Some(file) = &file {
+            steps::check_unused(file, client, args.attempt.given()).await?;
+        }
         let holder = &match &args.holder {
             Some(given) => given.clone(),
-            None => holder::for_caller(client, &holder::of_this_process())
+            None => holder::for_caller(client, &holder::of_process(process))
                 .await
                 .map_err(not_acquired)?,
         };
@@ -67,10 +78,12 @@ impl<'a> RunSession<'a> {
                 opened.map(SessionKind::OpenId)
             }
             (WantedScopes::One(scope), None) => {
-                open_own(client.hold(scope, holder, open_options(args)), args).await
+                let request = client.hold(scope, holder, open_options(args));
+                open_own(request, args, file.clone()).await
             }
             (WantedScopes::AnyOf(set), _) => {
-                open_own(client.hold_any(set, holder, open_options(args)), args).await
+                let request = client.hold_any(set, holder, open_options(args));
+                open_own(request, args, file.clone()).await
             }
             (WantedScopes::AllOf(_), _) => unreachable!("`run` holds one scope"),
         };
@@ -80,6 +93,7 @@ impl<'a> RunSession<'a> {
                 args,
                 scopes,
                 kind,
+                file,
             }),
             Err(error) => {
                 // An unanswered Open may have acquired the scope, and the client is undoing it.
@@ -100,8 +114,9 @@ impl<'a> RunSession<'a> {
         }
     }
 
-    /// Releases the scope, or cancels the wait for it.
-    pub(super) async fn release(&self, grant: Option<&Grant>) {
+    /// Releases the scope, or cancels the wait for it. If `run` is killed, the file of `--detach`
+    /// stays as it is, because the pipeline's clean-up may be reading it.
+    pub(super) async fn release(&self, grant: Option<&Grant>, is_killed: bool) {
         let releasing = Box::pin(async {
             match (&self.kind, grant) {
                 (SessionKind::OpenId(resumed), _) => resumed.release(self.client, grant).await,
@@ -110,11 +125,23 @@ impl<'a> RunSession<'a> {
                 }
                 // The session has lapsed during the wait, and may have been granted the scope.
                 (SessionKind::Own(_), None) => self.client.finish_closes().await,
+                // A pipeline's TTL is too long to wait for.
+                (SessionKind::Own(pending), Some(_)) if is_killed && self.file.is_some() => {
+                    let session_id = pending.session().id().to_string();
+                    let closing = self.client.close(v1::CloseRequest { session_id });
+                    closing.await.map(drop)
+                }
                 (SessionKind::Own(_), Some(_)) => Ok(()),
             }
         });
         match timeout(RELEASE_TIMEOUT, releasing).await {
-            Ok(Ok(())) => {}
+            Ok(Ok(())) => {
+                if let (SessionKind::Own(pending), Some(file), false) =
+                    (&self.kind, &self.file, is_killed)
+                {
+                    file.withdraw(pending.session().id());
+                }
+            }
             Ok(Err(error)) if error.outcome_unknown() => {
                 remark(format!("the release was not confirmed: {error}"));
             }
@@ -197,8 +224,15 @@ impl<'a> OpenIdSession<'a> {
 async fn open_own<Of: Waitable>(
     request: Acquire<Of, NewSession>,
     args: &RunArgs,
+    file: Option<Arc<HandleFile>>,
 ) -> Result<SessionKind<'static>, Error> {
     let mut request = with_flags(request, args);
+    if let Some(file) = file {
+        request = request.before_acquire(move |session| {
+            let written = file.write(PipelineState::FirstStep(session));
+            written.map_err(|error| error.text())
+        });
+    }
     if let Some(attempt) = args.attempt.given() {
         request = request.attempt(attempt);
     }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-use rustix::process::{Pid, Signal, getpid, set_child_subreaper};
+use rustix::process::{Pid, Signal, getpid, set_child_subreaper, set_parent_process_death_signal};
 
 use super::Process;
 use super::shell_probe::ignored_by_a_shell;
@@ -31,6 +31,12 @@ pub(crate) fn adopt_orphans() -> io::Result<bool> {
     Ok(true)
 }
 
+/// Makes sure that this process does not stay stopped after its parent has died.
+pub(crate) fn continue_at_parents_death() {
+    // This fails only for an unknown signal.
+    _ = set_parent_process_death_signal(Some(Signal::CONT));
+}
+
 /// This program's file. The path works even after an upgrade has replaced the file.
 pub(crate) fn own_program() -> Option<PathBuf> {
     Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists())
@@ -47,6 +53,12 @@ pub(crate) fn ignored_signals(signals: &[i32]) -> Vec<i32> {
         Ok(status) if !imitates_macos() => ignored_in(&status, signals),
         Ok(_) | Err(_) => ignored_by_a_shell(signals, REAL_TIME_SIGNALS),
     }
+}
+
+/// Whether another process is known to ignore a signal.
+pub(crate) fn ignores(process: Pid, signal: Signal) -> bool {
+    let status = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
+    !ignored_in(&String::from_utf8_lossy(&status), &[signal.as_raw()]).is_empty()
 }
 
 fn ignored_in(status: &str, signals: &[i32]) -> Vec<i32> {

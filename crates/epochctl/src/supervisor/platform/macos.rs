@@ -22,6 +22,9 @@ pub(crate) fn adopt_orphans() -> io::Result<bool> {
     Ok(false)
 }
 
+/// Does nothing: the system has no such setting.
+pub(crate) fn continue_at_parents_death() {}
+
 pub(crate) fn own_program() -> Option<PathBuf> {
     env::current_exe().ok()
 }
@@ -31,6 +34,10 @@ pub(crate) fn set_process_name(_name: &str) {}
 
 pub(crate) fn ignored_signals(signals: &[i32]) -> Vec<i32> {
     ignored_by_a_shell(signals, REAL_TIME_SIGNALS)
+}
+
+pub(crate) fn ignores(_process: Pid, _signal: Signal) -> bool {
+    false
 }
 
 /// Lists all processes. The kernel hides the environment of restricted programs, and the parent and
