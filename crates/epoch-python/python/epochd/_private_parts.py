@@ -17,11 +17,11 @@ from ._errors import UsageError
 
 #: For each module, the supported versions, and the highest major version among them.
 _LIBRARIES = {
-    "agents": ("openai-agents 0.30", 0),
+    "agents": ("openai-agents 0.30 to 0.33", 0),
     "asyncpg": ("asyncpg 0.32", 0),
     "django": ("Django 4.2 to 6.1", 6),
     "httpx": ("httpx 0.28 and 0.29", 0),
-    "httpx2": ("httpx2 2.18", 2),
+    "httpx2": ("httpx2 2.18 and 2.19", 2),
     "psycopg": ("psycopg 3.2 and 3.3", 3),
     "psycopg2": ("psycopg2 2.9", 2),
     "psycopg_pool": ("psycopg-pool 3", 3),
@@ -164,5 +164,5 @@ def _count(read: Callable[[], object]) -> int:
 def _unsupported_interpreter(ability: str) -> UsageError:
     return UsageError(
         f"this interpreter cannot {ability}, which epochd needs to follow this driver's "
-        "transactions; epochd supports CPython 3.9 to 3.13, so use such a version"
+        "transactions; epochd supports CPython 3.9 to 3.15, so use such a version"
     )
