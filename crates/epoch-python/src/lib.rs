@@ -39,10 +39,10 @@
 //! | Objects | A bucket or folder (`_objects/store.py`), a holder's objects (`_objects/granted.py`), and their content (`_objects/transfer.py`). |
 //! | Gateways | HTTP (`_gateway/http.py`, `_gateway/http_clients.py`), MCP (`_gateway/mcp.py`, `_gateway/tools.py`), and one file for each agent framework, such as `_gateway/langchain.py`. `_gateway_calls.py` is what a block remembers of its calls. |
 //! | Job systems | A task's attempt, and the block that sets it (`_attempt.py`). |
-//! | Temporal's activities | The plugin (`temporal/__init__.py`), an activity's attempt and its report (`temporal/_activity.py`), its number (`temporal/_attempts.py`), its deadline (`temporal/_limit.py`), and whether the server waits for it (`temporal/_server.py`). |
-//! | Temporal's workflows | The block in workflow code (`temporal/_workflow.py`), its activities (`temporal/_grant_activities.py`), the steps under it (`temporal/_steps.py`), and what they exchange (`temporal/_wire.py`). |
+//! | Temporal's activities | The plugin (`temporal/__init__.py`), an activity's attempt and its report (`temporal/_activity.py`), its number (`temporal/_attempts.py`), its deadline (`temporal/_limit.py`), the questions that move it (`temporal/_deadline_watch.py`), and whether the server waits for it (`temporal/_server.py`). |
+//! | Temporal's workflows | The block in workflow code (`temporal/_workflow.py`), its activities (`temporal/_grant_activities.py`), its renewals (`temporal/_renewals.py`), the steps under it (`temporal/_steps.py`), and what they exchange (`temporal/_wire.py`). |
 //! | LangGraph | The checkpointers (`langgraph.py`, `_checkpoints.py`). |
-//! | Waiting | Results from the native part (`_calls.py`, `_reply.py`), some of them JSON (`_answers.py`); methods that block or are awaited (`_blocking.py`); threads and gevent (`_threads.py`). |
+//! | Waiting | Results from the native part (`_calls.py`, `_reply.py`), some of them JSON (`_answers.py`); methods that block or are awaited (`_blocking.py`); threads and gevent (`_threads.py`); state that a forked child makes anew (`_per_process.py`). |
 //! | Errors | Exceptions for reasons (`_errors.py`), and the list of other libraries' private parts, with its checks (`_private_parts.py`). |
 //! | Users' tests | The test cluster and its faults (`testing/_cluster.py`), and a guarded database (`testing/_database.py`). |
 

@@ -58,10 +58,11 @@ def test_a_call_that_spins_with_the_interpreter_lock_keeps_its_grant(
     assert worker.wait() == (0, "")
 
 
+@pytest.mark.parametrize("language", ["Python", "C"])
 def test_a_forked_child_takes_its_own_grants_and_leaves_the_parents_alone(
-    workers: Workers, scope: str
+    workers: Workers, scope: str, language: str
 ) -> None:
-    worker = workers.start("forks.py", scope)
+    worker = workers.start("forks.py", scope, language)
     assert "does not survive fork; take a grant in the child" in worker.read_line()
     assert "does not survive fork; begin a watch in the child" in worker.read_line()
     lines = [worker.read_line() for _ in range(4)]
@@ -70,6 +71,12 @@ def test_a_forked_child_takes_its_own_grants_and_leaves_the_parents_alone(
     worker.send_line()
     assert worker.wait() == (0, "")
     assert held_under(scope) == 0
+
+
+def test_no_thread_wants_the_interpreter_lock_between_calls(
+    workers: Workers, scope: str, tmp_path: Path
+) -> None:
+    assert workers.start("idles.py", scope, str(tmp_path)).wait() == (0, "")
 
 
 def test_an_exit_with_open_grants_is_clean_and_frees_them(workers: Workers, scope: str) -> None:

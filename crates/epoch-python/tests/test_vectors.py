@@ -39,7 +39,7 @@ class Offline:
 
     def start(self, pin: str = TRUST["pin"], **demands: Any) -> epochd.Verifier:
         verifier = epochd.Verifier(pin=pin, endpoints=self._endpoint, **demands)
-        verifier._native()
+        verifier._own()
         return verifier
 
 
@@ -75,7 +75,7 @@ def without_bundle(verifier: epochd.Verifier) -> epochd.Verifier:
 
 
 def trusting(verifier: epochd.Verifier, bundle: str = FIRST_BUNDLE["text"]) -> epochd.Verifier:
-    assert without_bundle(verifier)._native().adopt([bundle])
+    assert without_bundle(verifier)._own().native.adopt([bundle])
     return verifier
 
 
@@ -95,9 +95,9 @@ def answer_to(step: Any, verifier: epochd.Verifier, now_ms: int) -> dict[str, An
     """Returns a step's answer in the vectors' form, without the names of Rust's errors."""
     try:
         if "chain" in step:
-            return {"adopted": verifier._native().adopt(step["chain"])}
+            return {"adopted": verifier._own().native.adopt(step["chain"])}
         if "statement" in step:
-            return {"adopted": verifier._native().adopt_statement(step["statement"], now_ms)}
+            return {"adopted": verifier._own().native.adopt_statement(step["statement"], now_ms)}
         it = verifier.verify(step["token"], step.get("scope", VERIFIER["scope"]))
     except _native.Failed:
         return {}
@@ -143,7 +143,7 @@ def test_certificates_are_accepted_or_refused_in_rusts_words(offline: Offline) -
 
 def test_bundles_statements_and_quorum_certificates_are_judged_as_in_rust(offline: Offline) -> None:
     verifier = trusting(offline.start(signatures=2))
-    native = verifier._native()
+    native = verifier._own().native
     for vector in TRUST["quorum_certificates"]["valid"]:
         scope = vector["payload"]["fence"]["scope"]
         assert verifier.verify(vector["text"], scope).epoch == vector["payload"]["fence"]["epoch"]

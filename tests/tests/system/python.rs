@@ -30,6 +30,7 @@ const UNATTENDED: &str = "tests/test_unattended.py";
 const POOL_FAULTS: &str = "tests/test_pool_faults.py";
 const GATEWAY: &str = "tests/gateway";
 const FIXTURE: &str = "tests/fixture";
+const FORKS: &str = "tests/forks";
 pub(crate) const JOBS: &str = "tests/jobs";
 pub(crate) const MAINTENANCE: &str = "tests/maintenance";
 pub(crate) const WORKFLOWS: &str = "tests/workflows";
@@ -127,6 +128,7 @@ async fn the_package_passes_its_suite() -> Result<()> {
         POOL_FAULTS,
         GATEWAY,
         FIXTURE,
+        FORKS,
         JOBS,
         MAINTENANCE,
         WORKFLOWS,
@@ -337,6 +339,18 @@ mod slow {
     #[ignore = "needs tools (shell, python, node, postgres, pgbouncer, last-wheel): run scripts/test long"]
     async fn workers_go_on_unattended_after_failovers_restores_and_upgrades() -> Result<()> {
         run_unattended(UNATTENDED).await
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (python, uwsgi, valkey): run scripts/test long"]
+    async fn a_client_and_a_verifier_work_in_servers_that_fork() -> Result<()> {
+        let mut python = Python::without_cluster()?;
+        python
+            .command
+            .env("EPOCHD_BIN", binary("epochd")?)
+            .env("UWSGI_BIN", installed("uwsgi/bin/uwsgi")?)
+            .env("VALKEY_BIN", installed("valkey/bin/valkey-server")?);
+        python.run(&["-m", "pytest", "-q", FORKS]).await
     }
 
     /// `EPOCH_POOL_TASKS` sets the number of tasks.

@@ -3,6 +3,10 @@
 Architecture invariant: only this thread changes which sessions are open. Python runs signal
 handlers in the main thread, so Ctrl-C never interrupts a step of this thread. Other threads post
 work to it with a single native call, and share no lock with it.
+
+Architecture invariant: the thread starts with the first call to the cluster, and sleeps without the
+interpreter lock while it has no result. uWSGI forks without that lock, and if this thread had it
+then, the child would never get it.
 """
 
 from __future__ import annotations
@@ -12,7 +16,6 @@ import contextlib
 import functools
 import itertools
 import logging
-import os
 import posix
 import sys
 import time
@@ -21,16 +24,14 @@ from concurrent.futures import Future
 
 from . import _native
 from ._errors import Error, from_json
+from ._per_process import PerProcess
 from ._reply import Reply
 from ._threads import is_in_hub, os_thread_id, refuse_eventlet, start_os_thread
 
 log = logging.getLogger("epochd")
 
-#: Holds the results thread's id under the key "id", once that thread runs.
-_thread: dict[str, int] = {}
-#: Holds this process's `Calls` under the key "own". It is a dict, because `setdefault` lets exactly
-#: one of several racing threads store its value, without a lock.
-_calls: dict[str, Calls] = {}
+#: The longest wait of `Calls.let_thread_sleep`, and the pause between two of its checks.
+_YIELD_SECONDS_MAX, _YIELD_SECONDS = 0.1, 0.000_01
 
 
 class Calls:
@@ -44,11 +45,21 @@ class Calls:
             raise Error(f"the client cannot start: {error}") from error
         #: Whether the interpreter's exit has released all scopes.
         self.is_exiting = False
+        self.has_thread = False
+        self._is_thread_awake = False
         self._tickets = itertools.count()
         self._replies: dict[int, Reply] = {}
+        #: Holds the results thread's id under the key "id", once that thread runs. It is a dict,
+        #: because `setdefault` lets exactly one of several racing threads win, without a lock.
+        self._thread: dict[str, int] = {}
 
     def expect(self) -> tuple[int, Reply]:
         """Returns a new ticket for a native call, and the `Reply` that will get the result."""
+        if not self.has_thread:
+            # If racing callers start several threads, every thread but the first returns from
+            # `_run` at once.
+            start_os_thread(self._run)
+            self.has_thread = True
         ticket, reply = next(self._tickets), Reply()
         self._replies[ticket] = reply
         return ticket, reply
@@ -65,6 +76,16 @@ class Calls:
         """Drops the tripwire's step, so that freeing the tripwire wakes no thread."""
         del self._replies[tripwire.disarm()]
 
+    def let_thread_sleep(self) -> None:
+        """If no call is under way, waits until the results thread sleeps.
+
+        That thread gives up the interpreter lock to wake an event loop. It must not still want the
+        lock back when the loop's program forks.
+        """
+        deadline = time.monotonic() + _YIELD_SECONDS_MAX
+        while self._is_thread_awake and not self._replies and time.monotonic() < deadline:
+            time.sleep(_YIELD_SECONDS)
+
     def _ticket_for(self, step: Callable[[], None]) -> int:
         ticket, reply = self.expect()
         reply.then(step)
@@ -72,26 +93,26 @@ class Calls:
 
     def _run(self) -> None:
         own = os_thread_id()
-        if _thread.setdefault("id", own) != own:
+        if self._thread.setdefault("id", own) != own:
             return
         # `posix.read` is used because gevent may patch `os.read`.
         while posix.read(self.runtime.bell, 64):
+            self._is_thread_awake = True
             for ticket, succeeded, text in self.runtime.collect():
                 self._replies.pop(ticket).settle(text if succeeded else from_json(text))
+            self._is_thread_awake = False
+
+
+_calls = PerProcess(Calls)
 
 
 def calls() -> Calls:
-    """Returns this process's `Calls`. The first call starts the runtime and the results thread."""
-    own = _calls.get("own") or _calls.setdefault("own", Calls())
-    if not _thread:
-        # If racing callers start several threads, every thread but the first returns from `_run` at
-        # once.
-        start_os_thread(own._run)
-    return own
+    """Returns this process's `Calls`. The first call starts the runtime."""
+    return _calls.own()
 
 
 def has_started() -> bool:
-    return bool(_calls)
+    return _calls.peek() is not None
 
 
 def can_wait() -> bool:
@@ -100,7 +121,9 @@ def can_wait() -> bool:
     The garbage collector can run the exit code of a `with` block in the results thread, in gevent's
     hub, or during the interpreter's shutdown. In those places, a wait for a reply would never end.
     """
-    return not (sys.is_finalizing() or is_in_hub() or os_thread_id() == _thread.get("id"))
+    own = _calls.peek()
+    is_results_thread = own is not None and os_thread_id() == own._thread.get("id")
+    return not (sys.is_finalizing() or is_in_hub() or is_results_thread)
 
 
 def warn(message: str, *values: object) -> None:
@@ -135,6 +158,7 @@ def awaitable(future: Future[str]) -> asyncio.Future[None]:
     done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def settle() -> None:
+        calls().let_thread_sleep()
         if not done.done():
             done.set_result(None)
 
@@ -154,11 +178,3 @@ def wait_for_all(replies: list[Reply], timeout: float | None) -> None:
 async def wait_for_all_async(replies: list[Reply], timeout: float | None) -> None:
     if replies:
         await asyncio.wait([awaitable(reply) for reply in replies], timeout=timeout)
-
-
-def _forget_parent() -> None:
-    _calls.clear()
-    _thread.clear()
-
-
-os.register_at_fork(after_in_child=_forget_parent)

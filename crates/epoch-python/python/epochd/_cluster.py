@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
+import functools
 import os
 import socket
 from collections.abc import Awaitable, Callable
@@ -11,9 +11,10 @@ from concurrent.futures import Future
 
 from . import _native, _settings
 from ._arguments import Settings
-from ._calls import Calls, calls, log
+from ._calls import calls, log
 from ._courier import Courier
 from ._errors import translated
+from ._per_process import PerProcess
 from ._reply import Reply
 
 
@@ -50,8 +51,10 @@ class Cluster:
         #: The schema of the PostgreSQL guard, quoted for SQL.
         self.schema = schema
         self.courier = Courier(schema)
+        self._native = PerProcess(functools.partial(_connect, settings))
         self._follow_redirect()
-        self._made = self._make()
+        # Make the native client now, so that `connect` raises for bad settings.
+        self._native.own()
 
     @property
     def endpoints(self) -> list[str]:
@@ -61,9 +64,7 @@ class Cluster:
     def native(self) -> _native.Client:
         """The native client. A forked child gets a new one, with its own connections."""
         self._follow_redirect()
-        if self._made[0] is not calls() or self._made[2] is not self.endpoints:
-            self._made = self._make()
-        return self._made[1]
+        return self._native.own()
 
     def is_like(self, other: Cluster) -> bool:
         """Whether `other` connects to the same cluster with the same settings, holder included."""
@@ -110,10 +111,17 @@ class Cluster:
             self.native.release(_settings.handle(handle), ticket)
         return released
 
+    def renew(self, handle: str) -> Reply:
+        """Sends one keepalive for a detached grant. The reply is empty if its session is gone."""
+        ticket, renewed = calls().expect()
+        with translated():
+            self.native.renew(handle, ticket)
+        return renewed
+
     def close_watches(self) -> None:
         """Ends this process's watches. A forked child leaves its parent's alone."""
-        with contextlib.suppress(_native.Failed):
-            self._made[1].close_watches()
+        if (native := self._native.peek()) is not None:
+            native.close_watches()
 
     def verify(self, certificate: str, now_ms: int) -> _native.Certificate:
         with translated():
@@ -125,9 +133,12 @@ class Cluster:
         This is never undone, so that a thread that outlives the tests cannot reach a real cluster.
         """
         if redirects and self.endpoints is not redirects[-1].endpoints:
-            self._settings = redirects[-1].applied(self._settings)
+            settings = redirects[-1].applied(self._settings)
+            # Store the settings last, so that a thread that sees them also sees their client.
+            self._native = PerProcess(functools.partial(_connect, settings))
+            self._settings = settings
 
-    def _make(self) -> tuple[Calls, _native.Client, list[str]]:
-        settings, holder = self._settings, f"{socket.gethostname()}:{os.getpid()}"
-        with translated():
-            return calls(), _native.Client(calls().runtime, settings, holder), settings.endpoints
+
+def _connect(settings: Settings) -> _native.Client:
+    with translated():
+        return _native.Client(calls().runtime, settings, f"{socket.gethostname()}:{os.getpid()}")

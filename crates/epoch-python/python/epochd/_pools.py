@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
-import os
 import threading
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import (
@@ -26,6 +25,7 @@ from typing import Any, Callable
 from ._calls import log
 from ._errors import NotReady, Unavailable
 from ._kinds import kinds_of
+from ._per_process import PerProcess
 from ._private_parts import require_parts
 from ._reply import Reply
 
@@ -43,7 +43,7 @@ _ASYNC = {("sqlalchemy", "AsyncEngine"), ("psycopg_pool", "AsyncConnectionPool")
 
 #: Maps the id of each pool whose spare connection is in use to that use. A pool has at most one
 #: spare, so that a burst of grants cannot exhaust the server's connections.
-_spares: dict[int, object] = {}
+_spares: PerProcess[dict[int, object]] = PerProcess(dict)
 
 
 def is_blocking_pool(target: object) -> bool:
@@ -186,9 +186,10 @@ def _claim_spare(pool: Any, stack: ExitStack | AsyncExitStack) -> bool:
     """Reserves the pool's spare connection until `stack` closes. Returns False if it is in use."""
     # The engines of `execution_options` share one pool.
     key = id(pool.pool if _is_engine(pool) else pool)
-    if _spares.setdefault(key, stack) is not stack:
+    spares = _spares.own()
+    if spares.setdefault(key, stack) is not stack:
         return False
-    stack.callback(_spares.pop, key, None)
+    stack.callback(spares.pop, key, None)
     return True
 
 
@@ -266,6 +267,3 @@ async def _borrow_from_asyncpg(pool: Any, stack: AsyncExitStack) -> Any:
             "that wait for a scope may hold them all, so take a connection inside the grant's "
             "block, or give the one that you hold: barriers=[connection]"
         ) from None
-
-
-os.register_at_fork(after_in_child=_spares.clear)

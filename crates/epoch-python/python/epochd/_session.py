@@ -20,6 +20,7 @@ from ._arguments import GrantArguments
 from ._calls import calls, has_started, warn
 from ._cluster import Cluster
 from ._errors import AttemptReplaced, GrantLost, translated
+from ._per_process import PerProcess
 from ._reply import Reply
 from ._threads import Caller
 from ._transactions import Transactions
@@ -39,10 +40,10 @@ _HURRY_MS = (0, 1, 2, 4, 8, 16)
 _KEPT_WARNING_SECONDS = 60
 
 #: The sessions of this process that are not closed yet.
-_open: set[Session] = set()
+_open: PerProcess[set[Session]] = PerProcess(set)
 #: Those of `_open` whose block has ended, by scope. A new block looks only at these, so its cost
 #: does not grow with the number of waiters. An abandoned wait for a set is under `_ANY_SCOPE`.
-_left: dict[str, set[Session]] = {}
+_left: PerProcess[dict[str, set[Session]]] = PerProcess(dict)
 _ANY_SCOPE = ""
 
 
@@ -160,7 +161,7 @@ class Session:
             self.kept_since = time.monotonic()
             self._list_as_left()
             self._poll_later(_POLL_MS_FIRST, has_warned=False)
-            _watch_child_exit()
+            _child_exit_watch.own()
 
     def is_kept_for(self, cluster: Cluster) -> bool:
         is_kept = self.kept_since is not None and not self.is_detached
@@ -169,7 +170,7 @@ class Session:
     def hurry(self) -> None:
         """Polls at once if the session is kept, because one of its transactions is ending."""
         # The second test skips a forked child's copy of the session, which is not in `_open`.
-        if self.kept_since is not None and self in _open:
+        if self.kept_since is not None and self in _open.own():
             for delay_ms in _HURRY_MS:
                 calls().post(self.review, delay_ms)
 
@@ -207,9 +208,9 @@ class Session:
         self.granted.settle(error or "")
 
     def _list_as_left(self) -> None:
-        if self._left_as is None and self in _open:
+        if self._left_as is None and self in _open.own():
             self._left_as = self.arguments.scope if self.arguments.any_of is None else _ANY_SCOPE
-            _left.setdefault(self._left_as, set()).add(self)
+            _left.own().setdefault(self._left_as, set()).add(self)
 
     def _pass_notice_on(self) -> None:
         if not self.is_unaware:
@@ -250,11 +251,12 @@ class Session:
         self._forget()
 
     def _forget(self) -> None:
-        _open.remove(self)
+        _open.own().remove(self)
         if self._left_as is not None:
-            _left[self._left_as].remove(self)
-            if not _left[self._left_as]:
-                del _left[self._left_as]
+            left = _left.own()
+            left[self._left_as].remove(self)
+            if not left[self._left_as]:
+                del left[self._left_as]
         self.gone.settle()
 
 
@@ -272,23 +274,24 @@ def open_sessions(
         else:
             client.resume(sessions[0].native, first.handle, first.step, sessions[0].tickets)
     for session in sessions:
-        _open.add(session)
+        _open.own().add(session)
         session.closed.then(session._follow_close)
     return sessions
 
 
 def left_sessions(wanted: GrantArguments) -> list[Session]:
     """Returns the sessions whose block has ended, and which may still hold a wanted scope."""
-    unnamed = list(_left.get(_ANY_SCOPE, ()))
+    left = _left.own()
+    unnamed = list(left.get(_ANY_SCOPE, ()))
     if wanted.any_of is None:
-        named = list(_left.get(wanted.scope, ()))
+        named = list(left.get(wanted.scope, ()))
         return named + [session for session in unnamed if session.may_hold(wanted.scope)]
-    scopes = filter(wanted.any_of.contains, list(_left))
-    return [session for scope in scopes for session in list(_left.get(scope, ()))] + unnamed
+    scopes = filter(wanted.any_of.contains, list(left))
+    return [session for scope in scopes for session in list(left.get(scope, ()))] + unnamed
 
 
 def all_sessions() -> list[Session]:
-    return list(_open.copy())
+    return list(_open.own().copy())
 
 
 def when_closed(sessions: list[Session], step: Callable[[], None]) -> None:
@@ -316,12 +319,14 @@ def undos_of(cluster: Cluster | None) -> list[Reply]:
     return [session.gone for session in own if session.closed.done()]
 
 
-@functools.cache
 def _watch_child_exit() -> None:
     """Registers a finalizer in a child of multiprocessing, whose `os._exit` skips exit handlers."""
     util = sys.modules.get("multiprocessing.util")
     if util is not None and sys.modules["multiprocessing"].parent_process() is not None:
         util.Finalize(None, _release_committed, exitpriority=-sys.maxsize)
+
+
+_child_exit_watch = PerProcess(_watch_child_exit)
 
 
 def _release_committed() -> None:
@@ -356,10 +361,6 @@ def _release_all() -> None:
 
     if has_started():
         calls().is_exiting = True
-        calls().post(end_all)
-        released.wait(RELEASE_SECONDS)
-
-
-os.register_at_fork(after_in_child=_open.clear)
-os.register_at_fork(after_in_child=_left.clear)
-os.register_at_fork(after_in_child=_watch_child_exit.cache_clear)
+        if calls().has_thread:
+            calls().post(end_all)
+            released.wait(RELEASE_SECONDS)

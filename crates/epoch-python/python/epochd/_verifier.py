@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import functools
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from . import _native, _settings
 from ._arguments import Settings, VerifierSettings
-from ._calls import Calls, awaitable, calls, log
+from ._calls import awaitable, calls, log
 from ._cluster import Redirect, redirects
 from ._errors import CannotVerify, UsageError, translated
+from ._per_process import PerProcess
 from ._reply import Reply
 from ._settings import Path, text
 from ._verify import now_ms
@@ -99,9 +101,7 @@ class Verifier:
             _native.check_verifier(self._settings)
         #: The test cluster in use. As for a client, a redirect is never undone.
         self._redirect: Redirect | None = None
-        self._made: tuple[Calls, Redirect | None, _native.Verifier] | None = None
-        #: The last fetch that outlasted its wait in an event loop.
-        self._overdue: Reply | None = None
+        self._running = PerProcess(functools.partial(_Running, self._settings))
         self._has_warned = False
 
     def verify(self, token: str | bytes | None, scope: str) -> Certificate:
@@ -114,22 +114,23 @@ class Verifier:
         until the cluster has failed for 10 s. A call with an unknown key waits for a fetch too, at
         most once in 30 s. In an event loop, a wait ends after a second, so prefer `averify` there.
         """
-        check = _Check(self._native(), token, scope)
+        running = self._own()
+        check = _Check(running.native, token, scope)
         with self._warning_once():
             if (certificate := check.attempt()) is not None:
                 return certificate
             if not _is_in_event_loop():
                 check.fetch().wait(_FETCH_SECONDS_MAX)
-            elif self._overdue is None or self._overdue.done():
+            elif running.overdue is None or running.overdue.done():
                 # A slow fetch stalls the loop once, and not once for each request.
                 fetched = check.fetch()
                 if not fetched.wait(_STALL_SECONDS_MAX):
-                    self._overdue = fetched
+                    running.overdue = fetched
             return check.conclude()
 
     async def averify(self, token: str | bytes | None, scope: str) -> Certificate:
         """Does what `verify` does, without blocking the event loop."""
-        check = _Check(self._native(), token, scope)
+        check = _Check(self._own().native, token, scope)
         with self._warning_once():
             if (certificate := check.attempt()) is not None:
                 return certificate
@@ -148,21 +149,25 @@ class Verifier:
             raise
         self._has_warned = False
 
-    def _native(self) -> _native.Verifier:
-        """Returns the native verifier. A fork or a test cluster causes a new one to be made."""
-        if redirects:
-            self._redirect = redirects[-1]
-        own, redirect, made = calls(), self._redirect, self._made
-        if made is None or made[0] is not own or made[1] is not redirect:
-            settings = self._settings
-            if redirect is not None:
-                cluster = dataclasses.replace(redirect.applied(settings.cluster), pin=redirect.pin)
-                settings = dataclasses.replace(settings, cluster=cluster, trust_file=None)
-            with translated():
-                made = self._made = own, redirect, _native.Verifier(own.runtime, settings)
-            # After a fork, the parent's fetch never ends.
-            self._overdue = None
-        return made[2]
+    def _own(self) -> _Running:
+        """Returns this process's native verifier. A test cluster causes a new one to be made."""
+        if redirects and (redirect := redirects[-1]) is not self._redirect:
+            applied = redirect.applied(self._settings.cluster)
+            cluster = dataclasses.replace(applied, pin=redirect.pin)
+            settings = dataclasses.replace(self._settings, cluster=cluster, trust_file=None)
+            self._running = PerProcess(functools.partial(_Running, settings))
+            self._redirect = redirect
+        return self._running.own()
+
+
+class _Running:
+    """A verifier's state in one process."""
+
+    def __init__(self, settings: VerifierSettings) -> None:
+        with translated():
+            self.native = _native.Verifier(calls().runtime, settings)
+        #: The last fetch that outlasted its wait in an event loop.
+        self.overdue: Reply | None = None
 
 
 class _Check:

@@ -1,8 +1,10 @@
 """Forks while holding a grant.
 
-The child cannot use the parent's grant. It acquires its own grant, and exits normally.
+The child cannot use the parent's grant. It acquires its own grant, and exits normally. With
+the argument "C", the fork runs none of Python's hooks.
 """
 
+import ctypes
 import os
 import sys
 import warnings
@@ -11,10 +13,11 @@ import epochd
 
 # From 3.12, Python warns of every fork in a process with threads.
 warnings.simplefilter("ignore", DeprecationWarning)
-scope = sys.argv[1]
+scope, language = sys.argv[1:]
+fork = ctypes.PyDLL(None).fork if language == "C" else os.fork
 
 with epochd.connect() as client, client.grant(scope) as g, client.watch(f"{scope}/child") as events:
-    child = os.fork()
+    child = fork()
     if child == 0:
         try:
             g.check()

@@ -3,11 +3,11 @@
 usage: forks_verifier.py TOKEN SCOPE SILENT_ENDPOINT
 """
 
+import ctypes
 import logging
 import os
 import sys
 import threading
-import warnings
 from contextlib import suppress
 
 import epochd
@@ -16,11 +16,11 @@ from epochd._calls import has_started
 token, scope, silent = sys.argv[1:]
 verifier = epochd.Verifier()
 assert not has_started(), "the constructor has started a thread"
-warnings.filterwarnings("ignore", "This process .* is multi-threaded")
 
-# The first child is forked before the verifier's first use, and the second one after it.
+# The first child is forked before the verifier's first use, and the second one after it. As in
+# uWSGI, the fork runs none of Python's hooks.
 for _ in range(2):
-    if (child := os.fork()) == 0:
+    if (child := ctypes.PyDLL(None).fork()) == 0:
         verifier.verify(token, scope)
         sys.exit()
     assert os.waitpid(child, 0)[1] == 0

@@ -12,8 +12,9 @@ from typing import IO, Any
 
 from .. import _native, _settings
 from .._blocking import awaited, blocking
-from .._calls import Calls, calls
+from .._calls import calls
 from .._errors import ObjectNotFound, UsageError, translated
+from .._per_process import PerProcess
 from .._settings import Duration, Path, text, texts
 from .._write import as_bytes
 from .transfer import Start, absolute, call, destination
@@ -67,7 +68,7 @@ class ObjectStore:
         self._options = dict(options or {})
         if not all(isinstance(it, str) for pair in self._options.items() for it in pair):
             raise UsageError('the names and values of options must be str, such as "true"')
-        self._opened: tuple[Calls, _native.Store] | None = None
+        self._native = PerProcess(partial(_open_store, self.url, self._options))
         self._open()
 
     def reader(self, scope: str) -> ObjectReader:
@@ -99,11 +100,12 @@ class ObjectStore:
 
     def _open(self) -> _native.Store:
         """Returns the native store. A forked child gets a new one, with its own connections."""
-        if self._opened is None or self._opened[0] is not calls():
-            with translated():
-                native = _native.Store(calls().runtime, self.url, [*self._options.items()])
-            self._opened = calls(), native
-        return self._opened[1]
+        return self._native.own()
+
+
+def _open_store(url: str, options: Mapping[str, str]) -> _native.Store:
+    with translated():
+        return _native.Store(calls().runtime, url, [*options.items()])
 
 
 class ObjectReader:
