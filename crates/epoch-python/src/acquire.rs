@@ -50,6 +50,7 @@ pub(crate) struct GrantArguments {
     signatures: u32,
     task: Option<String>,
     attempt: Option<i128>,
+    forget_attempt: bool,
 }
 
 #[derive(Debug)]
@@ -64,6 +65,7 @@ pub(crate) struct LeaseRequest {
     wanted: Wanted,
     pub(crate) open: OpenOptions,
     attempt: Option<TaskAttempt>,
+    forget_attempt: bool,
     wait: Duration,
     lock_delay: Duration,
     metadata: String,
@@ -95,6 +97,7 @@ impl LeaseRequest {
             wanted,
             open,
             attempt,
+            forget_attempt: arguments.forget_attempt,
             wait,
             lock_delay: duration(arguments.lock_delay)?,
             metadata: arguments.metadata,
@@ -135,7 +138,7 @@ impl LeaseRequest {
             .audience(&self.audience)
             .signatures(self.signatures);
         match self.attempt.clone() {
-            Some(attempt) => acquire.attempt(attempt),
+            Some(attempt) => acquire.attempt(attempt).forget_attempt(self.forget_attempt),
             None => acquire,
         }
     }

@@ -158,6 +158,18 @@ impl NativeClient {
         Ok(())
     }
 
+    /// Sends one keepalive for a detached grant. The ticket's answer is empty if its session is gone.
+    fn renew(&self, handle: &str, ticket: Ticket) -> Result<(), ErrorDetail> {
+        let handle = steps::parse(handle)?;
+        let shared = Arc::clone(self.0.get()?);
+        self.0.get()?.runtime.spawn(async move {
+            let renewed = steps::renew(&shared.client, &handle).await;
+            let text = renewed.map(|is_live| if is_live { "renewed" } else { "" }.to_owned());
+            shared.mailbox.post(ticket, text);
+        });
+        Ok(())
+    }
+
     /// Starts resuming a grant for one step, and answers the tickets as `hold` does.
     fn resume(
         &self,

@@ -2,6 +2,7 @@
 
 use epoch_client::{Client, ErrorKind, Grant, GrantHandle, Step};
 use epoch_core::{AttemptNumber, Holder, Reason, StepNumber};
+use epoch_proto::v1::KeepAliveRequest;
 use pyo3::prelude::*;
 
 use crate::error::ErrorDetail;
@@ -60,6 +61,19 @@ pub(crate) async fn resume(
         }
         _ => error.into(),
     })
+}
+
+/// Sends one keepalive for a handle's session. Returns false if the session is gone.
+pub(crate) async fn renew(client: &Client, handle: &GrantHandle) -> Result<bool, ErrorDetail> {
+    let request = KeepAliveRequest {
+        session_id: handle.session_id().to_string(),
+        ..KeepAliveRequest::default()
+    };
+    match client.keepalive(request).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.reason() == Some(Reason::SessionExpired) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Ends this process's part in a grant, and leaves the scope held.

@@ -29,6 +29,7 @@ _TABLES = """CREATE TABLE report (id text, body text); CREATE TABLE job (id text
 _TEMPORAL_SETTINGS = [
     "activity.enableStandalone=true",
     "frontend.enableServerVersionCheck=false",
+    "frontend.WorkflowPauseEnabled=true",
     "system.enableActivityEagerExecution=true",
     # By default, Temporal fires each timer up to a second late.
     'history.timerProcessorMaxTimeShift="20ms"',

@@ -216,6 +216,14 @@ class RunStage:
 
         return bool(await step.do(insert))
 
+    async def renewal(self, run: Run) -> Any:
+        """Waits until the run's pending `epochd.renew` has renewed, and returns its description."""
+        while True:
+            for pending in (await run.describe()).raw_description.pending_activities:
+                if pending.last_failure.application_failure_info.type == "EpochdRenewed":
+                    return pending
+            await asyncio.sleep(0.05)
+
     async def state(self) -> Any:
         return await asyncio.to_thread(epochctl, "get", self.scope)
 

@@ -51,7 +51,7 @@ class Temporal:
             ).__aenter__()
 
         worker = self.wait(start_worker())
-        stack.callback(lambda: self.wait(worker.shutdown()))
+        stack.callback(lambda: self.wait(worker.__aexit__(None)))
 
     def wait(self, steps: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(steps, self._loop).result(PATIENCE)

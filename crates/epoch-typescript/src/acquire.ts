@@ -121,6 +121,7 @@ function explained(hold: Hold, error: unknown): unknown {
   const { request, cell } = hold.session;
   // The package has checked the set. An old node refuses the unknown field, or drops it and then misses `scope`.
   if (request.anyOf && /^(acquire\.)?(any_of|scope)$/.test(String(error.detail.field))) return nodeTooOld('sets');
+  if (error.detail.field === 'forget_attempt') return nodeTooOld('steps');
   if (error instanceof ScopeHeld) return scopeHeld(request, error.detail);
   if (!(error instanceof GrantLost) && error.reason !== 'SESSION_EXPIRED') return error;
   const cause = typeof error.detail.cause === 'string' ? error.detail.cause : 'its session or its epoch has ended';

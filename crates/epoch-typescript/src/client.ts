@@ -18,7 +18,7 @@ import type { ResumeOptions, WatchOptions } from './options.js';
 import { listRecords, readRecord, type RecordInfo, type ScopeRecord } from './records.js';
 import { allRequestOf, anyRequestOf, type GrantRequest, requestOf, resumeRequestOf } from './settings.js';
 import { routeOf, type Settings, settingsOf } from './settings.js';
-import { requireNamedBarriers, type Step, stepOf } from './step.js';
+import { RENEW_HANDLE, requireNamedBarriers, type Step, stepOf } from './step.js';
 import { testHooks } from './test-hooks.js';
 import { Outage } from './transport/try.js';
 import { checkScope, isGenerator } from './values.js';
@@ -148,6 +148,12 @@ export class Client {
   async release(handle: string): Promise<boolean> {
     const path = `/v1/sessions/${parseHandle(handle).sessionId}`;
     return (await this.#open().call<{ closed: boolean }>({ method: 'DELETE', path })).body.closed;
+  }
+
+  /** @internal */
+  async [RENEW_HANDLE](handle: string, deadlineMs: number): Promise<void> {
+    const path = `/v1/sessions/${parseHandle(handle).sessionId}/keepalive`;
+    await this.#open().call({ method: 'POST', path }, { deadlineMs });
   }
 
   /** Reads who holds `scope`, and how many wait for it. */

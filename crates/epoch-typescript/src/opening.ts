@@ -53,7 +53,8 @@ export class Opening {
     // An open can acquire only one scope.
     const acquire = request.allOf ? undefined : first;
     const terms = { ttl: `${ttlMs}ms`, open_id: randomUUID(), stall_limit: stallLimitMs && `${stallLimitMs}ms` };
-    this.#body = { ...holder, ...terms, ...attempt, acquire };
+    const forgetting = request.forgetsAttempt ? { forget_attempt: true } : {};
+    this.#body = { ...holder, ...terms, ...attempt, ...forgetting, acquire };
   }
 
   /** Whether the cluster may have made a grant in a session whose id this client has not received. */

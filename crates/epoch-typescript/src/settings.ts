@@ -4,7 +4,7 @@ import { homedir } from 'node:os';
 import { resolve } from 'node:path';
 import process from 'node:process';
 import { createSecureContext } from 'node:tls';
-import { optionalAttempt } from './attempts/task.js';
+import { FORGET_ATTEMPT, optionalAttempt } from './attempts/task.js';
 import { UsageError } from './errors.js';
 import type { Handle } from './handle.js';
 import type { ConnectOptions, GrantOptions, ResumeOptions } from './options.js';
@@ -73,6 +73,7 @@ export function requestOf(scope: string, options: GrantOptions, settings: Settin
     waitMs: waitMs(options.wait ?? 0),
     ttlMs: durationMs('ttl', options.ttl ?? settings.ttlMs, 1000),
     attempt: optionalAttempt(options),
+    forgetsAttempt: FORGET_ATTEMPT in options,
     stallLimitMs: stallLimit === undefined ? undefined : durationMs('stallLimit', stallLimit, 1000),
     lockDelayMs: lockDelayMs(lockDelay),
     metadata: text('metadata', options.metadata ?? ''),

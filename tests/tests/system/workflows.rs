@@ -32,6 +32,10 @@ with db, epochd.connect() as client, client.grant('notes/7', ttl='1h', barriers=
 
 /// Runs the tests of `tests/workflows` that `selection` names, as pytest's node id.
 async fn run_pytest(selection: &str) -> Result<()> {
+    run_pytest_with(selection, &[]).await
+}
+
+async fn run_pytest_with(selection: &str, options: &[&str]) -> Result<()> {
     let mut python = Python::without_cluster()?;
     python
         .command
@@ -40,7 +44,8 @@ async fn run_pytest(selection: &str) -> Result<()> {
         .env("EPOCHD_TEST_NODE_MODULES", installed("node/node_modules")?)
         .env("TEMPORAL_BIN", installed("temporal/bin/temporal")?);
     let tests = format!("{WORKFLOWS}/{selection}");
-    python.run(&["-m", "pytest", "-qs", &tests]).await
+    let arguments = [&["-m", "pytest", "-qs", tests.as_str()][..], options].concat();
+    python.run(&arguments).await
 }
 
 async fn write_in_rust(cluster: &Cluster, url: &str, handle: &GrantHandle) -> Result<()> {
@@ -133,6 +138,18 @@ mod slow {
     #[ignore = "needs tools (python, node, postgres, temporal): run scripts/test long"]
     async fn no_update_is_lost_with_a_worker_in_each_language() -> Result<()> {
         run_pytest("test_tallies.py::test_no_update_is_lost[one_of_each]").await
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (python, node, temporal): run scripts/test long"]
+    async fn a_live_workflow_keeps_its_scope_through_waits_of_100_ttls() -> Result<()> {
+        run_pytest_with("test_waits.py", &["-k", "100_ttls"]).await
+    }
+
+    #[tokio::test]
+    #[ignore = "needs tools (python, node, temporal): run scripts/test long"]
+    async fn a_live_workflow_outlasts_restarts_raised_time_outs_and_limits() -> Result<()> {
+        run_pytest_with("test_waits.py", &["-k", "not 100_ttls"]).await
     }
 
     #[tokio::test]

@@ -70,6 +70,8 @@ class GrantArguments:
     proof: bool = False
     task: str | None = None
     attempt: int | None = None
+    #: See `Attempt.is_remembered`.
+    forget_attempt: bool = False
     #: The set of `Client.grant_any`, until one of its scopes is granted.
     any_of: _native.ScopeSet | None = None
     #: Whether the grant is from `Client.grant_all`, whose grants share a session in the cluster.

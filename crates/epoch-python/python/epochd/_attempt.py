@@ -49,6 +49,8 @@ class Attempt:
         #: the error that it got.
         self.doubt: BaseException | None = None
         self.limit = limit
+        #: Whether the cluster still refuses lower attempts after this one's last grant has ended.
+        self.is_remembered = True
         #: Why the job system has given this attempt up, once `review` has found that out.
         self.given_up: str | None = None
         self._clusters: list[Cluster] = []

@@ -323,6 +323,11 @@ def require_named_barriers(barriers: list[object] | None) -> None:
 def _in_attempt(arguments: GrantArguments, attempt: Attempt) -> GrantArguments:
     """Gives a new grant the attempt's task and number, and a step the default of its number."""
     if (step := arguments.step) is None:
-        return dataclasses.replace(arguments, task=attempt.task, attempt=attempt.number)
+        return dataclasses.replace(
+            arguments,
+            task=attempt.task,
+            attempt=attempt.number,
+            forget_attempt=not attempt.is_remembered,
+        )
     numbered = dataclasses.replace(step, attempt=step.attempt or attempt.number)
     return dataclasses.replace(arguments, step=numbered)

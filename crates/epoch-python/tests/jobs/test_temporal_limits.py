@@ -68,6 +68,23 @@ async def test_a_reset_of_the_workflow_restarts_the_schedule_to_close_time_out()
 
 @slow
 @in_event_loop
+async def test_a_retry_after_a_reset_keeps_its_grant_until_the_restarted_time_out() -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("a", options=None, total_seconds=20))
+        await stage.step("a")
+        during_step = await stage.add_task(run)
+        await asyncio.sleep(10)
+        await stage.reset_to(run, during_step)
+        (await stage.step("a")).end(KeyError())
+        retry = await stage.step("a")
+        await hold(stage, retry)
+        await asyncio.sleep(12)
+        assert await stage.write(retry, "in time")
+        await stage.until(lambda state: not state["held"])
+
+
+@slow
+@in_event_loop
 async def test_a_workers_shutdown_leaves_an_activity_its_grant() -> None:
     async with run_stage() as stage:
         run = await stage.start(stage.script("a", attempts=1))

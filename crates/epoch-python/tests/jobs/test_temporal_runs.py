@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import multiprocessing
+import os
 import time
 from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
@@ -19,7 +20,7 @@ from run_workflows import Misuse, Scripted
 from support import epochctl, in_event_loop
 from temporalio.api.common.v1 import Payload
 from temporalio.api.enums.v1 import EventType
-from temporalio.client import WorkflowFailureError
+from temporalio.client import Client, WorkflowFailureError
 from temporalio.common import RetryPolicy
 from temporalio.contrib.pydantic import pydantic_data_converter
 from temporalio.converter import PayloadCodec
@@ -50,6 +51,7 @@ async def test_the_next_run_replaces_a_terminated_one(site: Site) -> None:
         print(f"\nstarting to holding: {(time.perf_counter() - began) * 1000:6.1f} ms")
         assert a.grant.epoch == b.grant.epoch > zombie.grant.epoch
         await require_fenced(stage, site, zombie)
+        await stage.renewal(new)
         # Steps have their own intents, and the end of one does not affect the other.
         assert await stage.write(a, "a", intent=True)
         a.end()
@@ -57,6 +59,8 @@ async def test_the_next_run_replaces_a_terminated_one(site: Site) -> None:
         b.end()
         await new.result()
         assert (site.bodies("job", stage.id), (await stage.state())["held"]) == (["a", "b"], False)
+        task = f"temporal-run/default/{new.id}/{stage.scope}"
+        assert not epochctl("task", "get", task)["attempt"]
         await require_replays(old, new)
 
 
@@ -233,7 +237,7 @@ async def test_a_bug_keeps_the_scope_and_leaves_no_release_in_the_history() -> N
             if event.event_type == EventType.EVENT_TYPE_WORKFLOW_TASK_FAILED:
                 break
             scheduled.append(event.activity_task_scheduled_event_attributes.activity_type.name)
-        assert list(filter(None, scheduled)) == ["epochd.acquire", "step"]
+        assert list(filter(None, scheduled)) == ["epochd.acquire", "epochd.renew", "step"]
         assert (await stage.state())["held"]
         await run.terminate()
 
@@ -446,9 +450,29 @@ async def test_a_block_works_with_pydantics_converter_and_a_codec() -> None:
         run = await stage.start(stage.script("a"))
         await stage.step("a")
         run = await stage.reset(run, 1)
+        await stage.renewal(run)
         (await stage.step("a")).end()
         await run.result()
         assert not (await stage.state())["held"]
+
+
+@slow
+@in_event_loop
+async def test_renewals_follow_a_restart_and_a_new_client_of_the_worker() -> None:
+    async with run_stage() as stage:
+        run = await stage.start(stage.script("a", options={"task_queue": stage.scope, "ttl": 8}))
+        options: Any = {"task_queue": stage.scope, "plugins": [EpochdPlugin(barriers=[])]}
+        first = Worker(stage.temporal, **options)
+        running = asyncio.create_task(first.run())
+        await stage.renewal(run)
+        await first.shutdown()
+        async with Worker(stage.temporal, **options) as second:
+            await running
+            address = os.environ["TEMPORAL_ADDRESS"]
+            second.client = await Client.connect(address, identity="replaced")
+            while (await stage.renewal(run)).last_worker_identity != "replaced":
+                await asyncio.sleep(0.1)
+            await run.terminate()
 
 
 @slow

@@ -9,7 +9,6 @@ import { describeAttempt, type TaskAttempt } from './task.js';
 export interface Deadline {
   /** Aborts with a `GrantLost` when the attempt is given up. Each read of the signal checks the clock. */
   readonly signal: AbortSignal;
-  leftMs(): number | undefined;
 }
 
 export class Delivery {

@@ -19,6 +19,12 @@ export interface TaskAttempt {
   readonly attempt: number;
 }
 
+/**
+ * A grant's option for this package's integrations: the cluster forgets the attempt with its last session, so that
+ * the task does not count as retried. Nothing then refuses a lower attempt that comes later.
+ */
+export const FORGET_ATTEMPT = Symbol.for('epochd.forgetAttempt');
+
 export function checkAttempt({ task, attempt }: Partial<TaskAttempt>): TaskAttempt {
   if (task === undefined || attempt === undefined) {
     const missing = task === undefined ? 'task' : 'attempt';

@@ -15,13 +15,14 @@ const COUNTS = 1000;
  */
 const SCHEDULED_MS_MIN = Date.UTC(2000, 0);
 /** How long a question to Temporal may delay an activity's start or its report. */
-const ASK_MS = 3000;
-/** The values of gRPC's status code, and of Temporal's workflow status, that matter here. */
+export const ASK_MS = 3000;
+/** The values of gRPC's status code, and of a workflow's or activity's status, that matter here. */
 const NOT_FOUND = 5;
 const RUNNING = 1;
 const PAUSED = 8;
 /** The states of a pending activity in which no attempt runs: scheduled, and paused. */
 const IDLE_STATES = [1, 4];
+const STARTED = 2;
 
 type Description = Awaited<ReturnType<Context['client']['workflowService']['describeWorkflowExecution']>>;
 type Pending = Description['pendingActivities'][number];
@@ -34,6 +35,10 @@ export class Execution {
   readonly arrivedMs = nowMs();
   /** When the attempt started, by the server's clock. The SDK does not report this, so `isAwaited` sets it. */
   startedMs: number | undefined;
+  /** The activity's time-outs, which `isAwaited` updates. An operator can change them. */
+  timeouts: { startToCloseMs: number; scheduleToCloseMs: number };
+  /** Whether the activity was asked to stop, by a cancellation or a pause. `isAwaited` updates this too. */
+  shouldStop = false;
 
   constructor(readonly context: Context) {
     this.info = context.info;
@@ -44,6 +49,8 @@ export class Execution {
     }
     this.namespace = namespace;
     this.runId = runId;
+    const { startToCloseTimeoutMs, scheduleToCloseTimeoutMs } = this.info;
+    this.timeouts = timeoutsOf(startToCloseTimeoutMs, scheduleToCloseTimeoutMs);
   }
 
   /** A reset returns Temporal's count to 1, but the attempt after it is scheduled later than the first. */
@@ -88,15 +95,18 @@ export class Execution {
     if (!own || IDLE_STATES.includes(own.state ?? 0) || startedMs === undefined) return false;
     // Prefer the start time to the count, which a reset changes while the attempt runs.
     if (this.startedMs === undefined && this.#mayBe(own)) this.startedMs = startedMs;
-    return startedMs === this.startedMs;
+    if (startedMs !== this.startedMs) return false;
+    this.shouldStop = Number(own.state) !== STARTED;
+    const options = own.activityOptions;
+    if (options) this.timeouts = timeoutsOf(msOf(options.startToCloseTimeout), msOf(options.scheduleToCloseTimeout));
+    return true;
   }
 
   /** Whether Temporal may have timed this attempt out. This is the fallback for when Temporal does not answer. */
   mayHaveTimedOut(): boolean {
-    const { startToCloseTimeoutMs, heartbeatTimeoutMs = 0 } = this.info;
     // The age by the wall clock also includes any pause of the worker before the activity began.
     const ageMs = Math.max(nowMs() - this.arrivedMs, wallMs() - this.earliestStartMs);
-    return [startToCloseTimeoutMs, heartbeatTimeoutMs].some((limitMs) => limitMs > 0 && ageMs >= limitMs);
+    return ageMs >= Math.min(this.timeouts.startToCloseMs, limitOf(this.info.heartbeatTimeoutMs));
   }
 
   /** Makes calls with the worker's client. They time out, and the activity's cancellation does not abort them. */
@@ -134,8 +144,8 @@ export class Execution {
 
   async #pendingActivities(): Promise<Pending[] | undefined> {
     const execution = this.info.workflowExecution;
-    if (!execution) return undefined;
     try {
+      if (!execution) return await this.#pendingAlone();
       const request = { namespace: this.namespace, execution };
       const run = await this.callTemporal(ASK_MS, (own) => own.workflowService.describeWorkflowExecution(request));
       // A closed run still lists its activities.
@@ -145,6 +155,25 @@ export class Execution {
       return (Object(error) as { code?: unknown }).code === NOT_FOUND ? [] : undefined;
     }
   }
+
+  /** Describes a standalone activity in the form of a workflow's. */
+  async #pendingAlone(): Promise<Pending[]> {
+    const request = { namespace: this.namespace, activityId: this.info.activityId, runId: this.runId };
+    const { info } = await this.callTemporal(ASK_MS, (own) => own.workflowService.describeActivityExecution(request));
+    if (!info || Number(info.status) !== RUNNING) return [];
+    const { activityId, runState: state, attempt, lastStartedTime, startToCloseTimeout, scheduleToCloseTimeout } = info;
+    const activityOptions = { startToCloseTimeout, scheduleToCloseTimeout };
+    return [{ activityId, state, attempt, lastStartedTime, activityOptions }];
+  }
+}
+
+function timeoutsOf(startToCloseMs: number | undefined, scheduleToCloseMs: number | undefined) {
+  return { startToCloseMs: limitOf(startToCloseMs), scheduleToCloseMs: limitOf(scheduleToCloseMs) };
+}
+
+/** A time-out of 0 means none. */
+export function limitOf(ms = 0): number {
+  return ms > 0 ? ms : Infinity;
 }
 
 function msOf(time: Pending['lastStartedTime']): number | undefined {

@@ -32,11 +32,12 @@ const fenced = new WeakSet<Context>();
  * The interceptor must be first, so that no other interceptor turns a withheld report into a failure. Local
  * activities get no task, attempt or deadline.
  *
- * An attempt loses its grants, and gets no new one, at its start-to-close or schedule-to-close time-out, and when
+ * An attempt loses its grants, and gets no new one, when Temporal times it out by its current options, and when
  * the SDK reports its cancellation. A worker's shutdown does not count as a cancellation.
  *
- * A retry asks Temporal for its start time, which orders the attempts. So the worker needs the permission to
- * describe workflows. Without an answer, it uses the retry's scheduled time, which a change of options can lower.
+ * The worker asks Temporal for a retry's start time, which orders the attempts, and about each attempt that nears its
+ * deadline. So it needs the permission to describe workflows. Without an answer, it keeps the deadline that it knows,
+ * and uses the retry's scheduled time, which a change of options can lower.
  *
  * A replaced or overdue attempt reports nothing if Temporal no longer waits for it. Otherwise it fails, and the retry
  * policy applies.
@@ -68,7 +69,7 @@ async function execute(context: Context, input: unknown, activity: () => Promise
   if (!(await execution.begin())) withhold(context, 'the attempt was not run, as Temporal no longer waits for it');
   const attempt = execution.activityAttempt();
   const deadline = new ActivityDeadline(execution);
-  await deadline.watch();
+  await deadline.start();
   const delivery = new Delivery(attempt, deadline);
   if (deadline.signal.aborted && !deadline.isCancelled) return object(execution, deadline.signal.reason as Error);
 

@@ -4,7 +4,9 @@ import type { Context } from '@temporalio/activity';
 import { type Client, connect } from '../client.js';
 import { UsageError } from '../errors.js';
 import { checkOptions } from '../values.js';
+import { ACQUIRE } from '../workflow/wire.js';
 import { fenceActivities } from './fence.js';
+import { runWithRenewals, type TemporalWorker } from './renewals.js';
 import { RunGrants } from './run-grants.js';
 import { resumeSteps } from './steps.js';
 
@@ -45,7 +47,8 @@ export interface EpochdPlugin {
  * Also pass the plugin to `bundleWorkflowCode` and to `Worker.runReplayHistory`, where it needs no options.
  *
  * The plugin adds the activities `epochd.acquire`, `epochd.fence` and `epochd.release` to a worker that has
- * activities, or if `barriers` is given. All such workers of a task queue need the same barriers.
+ * activities, or if `barriers` is given. All such workers of a task queue need the same barriers. Beside each of them,
+ * the plugin runs a small second worker on the task queue `epochd.renew/QUEUE`, which renews the grants of open blocks.
  */
 export function epochdPlugin(options: PluginOptions = {}): EpochdPlugin {
   checkOptions('epochdPlugin()', options, ['client', 'barriers']);
@@ -77,8 +80,10 @@ export function epochdPlugin(options: PluginOptions = {}): EpochdPlugin {
       return { ...bundler, workflowInterceptorModules };
     },
     async runWorker(worker, next) {
+      const own = worker as typeof worker & TemporalWorker;
+      const acquires = own.options.activities.has(ACQUIRE) && own.options.enableNonLocalActivities;
       try {
-        await next(worker);
+        await (acquires ? runWithRenewals(own, client, () => next(worker)) : next(worker));
       } finally {
         await runGrants.handOver(worker.client);
       }

@@ -2,8 +2,12 @@
 //
 // All runs of a workflow id share one task for each scope, and the attempt's number is the server's time. So a retry,
 // a later block and a later run each replace what came before, even if that could not release.
+//
+// The cluster forgets these attempts, or each workflow would count as a retried task. Nothing needs the memory: a stale
+// acquire learns from Temporal that it is not wanted, and releases the scope.
 
 import { ApplicationFailure, CompleteAsyncError, Context } from '@temporalio/activity';
+import { FORGET_ATTEMPT } from '../attempts/task.js';
 import type { Client } from '../client.js';
 import { AttemptReplaced, ScopeHeld } from '../errors.js';
 import type { GrantOptions } from '../options.js';
@@ -16,6 +20,7 @@ import { type BarriersOf, rethrowFinal } from './steps.js';
 
 /** The cluster's longest wait. A wait without a limit continues in the activity's retry. */
 const WAIT_MS_MAX = 86_400_000;
+const FORGOTTEN = { [FORGET_ATTEMPT]: true };
 
 export class RunGrants {
   readonly activities = {
@@ -52,14 +57,14 @@ export class RunGrants {
     const limitMs = terms.wait_ms ?? Infinity;
     const waitedMs = execution.earliestStartMs - execution.info.scheduledTimestampMs;
     const wait = Math.min(Math.max(limitMs - waitedMs, 0), WAIT_MS_MAX);
-    const options = { ...optionsOf(terms), ...execution.runAttempt(scope), wait, signal };
+    const options = { ...optionsOf(terms), ...execution.runAttempt(scope), ...FORGOTTEN, wait, signal };
     const barriers = await this.barriersOf(scope);
     const grant = await this.client.grant(scope, { ...options, barriers }).catch((error: unknown) => {
       const isOver = error instanceof ScopeHeld && limitMs - waitedMs <= WAIT_MS_MAX;
       throw isOver ? ApplicationFailure.nonRetryable(error.message, error.name) : error;
     });
     try {
-      // A run that has ended during the wait would keep the scope for the whole TTL.
+      // A stale attempt, or a run that has ended during the wait, would keep the scope for the whole TTL.
       await activity.heartbeat();
       signal.throwIfAborted();
       return { run_handle: await grant.detach(), run_id: execution.runId };
@@ -77,7 +82,7 @@ export class RunGrants {
     // scheduled both activities, their numbers can be equal, so add 1.
     const { task, attempt } = (await begin()).runAttempt(checkScope(scope));
     try {
-      await this.client.withGrant(scope, { task, attempt: attempt + 1 }, () => undefined);
+      await this.client.withGrant(scope, { task, attempt: attempt + 1, ...FORGOTTEN }, () => undefined);
     } catch (error) {
       if (!(error instanceof ScopeHeld) && !(error instanceof AttemptReplaced)) throw error;
     }

@@ -8,13 +8,16 @@ import {
   condition,
   log,
   scheduleActivity,
+  workflowInfo,
 } from '@temporalio/workflow';
 import { Positions } from './positions.js';
-import { ACQUIRE, FENCE, type Issued, RELEASE, type StepGrant, type Terms } from './wire.js';
+import { ACQUIRE, FENCE, type Issued, RELEASE, RENEW, renewalQueue, type StepGrant, type Terms } from './wire.js';
 
 const RETRY = { maximumInterval: '10s' } as const;
 /** How long one attempt to release or to fence may take, and so how long a dead worker delays that. */
 const CALL_MS = 20_000;
+/** A renewal's time-out is an eighth of the TTL, but at least this, and at most `CALL_MS`. */
+const RENEWAL_MS_MIN = 1000;
 /**
  * The options of an activity that may wait for the scope or for a barrier. One attempt waits for at most 24 h. The
  * heartbeat's time-out is how long a dead worker delays the run.
@@ -33,6 +36,7 @@ export const enclosing = new AsyncLocalStorage<readonly Block[]>();
 /** The block whose turn it is for each scope. The turn lasts until the release has ended. */
 const turns = new Map<string, Block>();
 let isRunEnding = false;
+let renewalCount = 0;
 
 /** Releases the scopes of blocks that are still open when the workflow's function ends. */
 export async function releaseOpenBlocks(): Promise<void> {
@@ -49,6 +53,7 @@ export class Block {
   #issued: Issued = { run_id: '' };
   readonly #positions = new Positions();
   #isFencing = false;
+  #renewals: CancellationScope | undefined;
   #released: Promise<void> | undefined;
 
   constructor(
@@ -74,6 +79,10 @@ export class Block {
 
   async acquire(): Promise<void> {
     this.#issued = await this.#call<Issued>(ACQUIRE, [this.terms], WAITING);
+    // The run's end may have begun to release the scope during the acquire.
+    if (this.hasEnded || this.isFromOldWorker) return;
+    // Only the next step reports a loss. A cancelled workflow may clean up in the block, so the renewals go on.
+    CancellationScope.nonCancellable(() => this.#renew()).catch(() => undefined);
   }
 
   beginStep(): StepGrant {
@@ -99,6 +108,7 @@ export class Block {
   release(): Promise<void> {
     const { scope, ttl_ms: ttlMs } = this.terms;
     return (this.#released ??= CancellationScope.nonCancellable(async () => {
+      this.#renewals?.cancel();
       try {
         // After the TTL, the grant has expired by itself.
         const options = { scheduleToCloseTimeout: ttlMs, startToCloseTimeout: CALL_MS, retry: RETRY };
@@ -108,6 +118,22 @@ export class Block {
       }
       turns.delete(scope);
     }));
+  }
+
+  #renew(): Promise<void> {
+    const { ttl_ms: ttlMs } = this.terms;
+    const options: ActivityOptions = {
+      // A default id is a small number, which the workflow may give to an activity of its own.
+      activityId: `${RENEW}/${++renewalCount}`,
+      taskQueue: renewalQueue(this.taskQueue ?? workflowInfo().taskQueue),
+      // Several renewals in a row can fail, or be lost with their workers, within the TTL.
+      startToCloseTimeout: Math.min(Math.max(Math.floor(ttlMs / 8), RENEWAL_MS_MIN), CALL_MS),
+      retry: { initialInterval: Math.floor(ttlMs / 16), backoffCoefficient: 1 },
+      cancellationType: ActivityCancellationType.TRY_CANCEL,
+    };
+    const renewal = { handle: this.#issued.run_handle, ttl_ms: ttlMs };
+    this.#renewals = new CancellationScope();
+    return this.#renewals.run(() => scheduleActivity(RENEW, [renewal], options));
   }
 
   #needsFence(): boolean {

@@ -15,7 +15,7 @@ export { interceptors } from './interceptors.js';
 const OPTIONS = ['ttl', 'wait', 'lockDelay', 'metadata', 'audience', 'signatures', 'taskQueue'];
 
 export interface WorkflowGrantOptions {
-  /** The longest time in which no activity of the block runs, including back-offs and timers. Default: 5 min. */
+  /** How long the grant lasts without a renewal. All workers may be away for half of it. Default: 5 min. */
   ttl?: Duration | undefined;
   /** How long to queue for the scope, up to 24 h. Default: without a limit. */
   wait?: Duration | undefined;
@@ -27,7 +27,7 @@ export interface WorkflowGrantOptions {
   audience?: string | readonly string[] | undefined;
   /** How many nodes sign the certificate, for a guard that requires several signatures. Default: 1. */
   signatures?: number | undefined;
-  /** The task queue of the workers that take and release the scope. Default: the workflow's. */
+  /** The task queue of the workers that take, renew and release the scope. Default: the workflow's. */
   taskQueue?: string | undefined;
 }
 
@@ -39,6 +39,8 @@ type Work<T> = () => T | PromiseLike<T>;
  *
  * Once an activity's retry or a later activity has begun, the guards in the plugin's `barriers` refuse the earlier
  * attempt. Activities that overlap do not refuse each other.
+ *
+ * The workers renew the grant while `work` runs, also during a timer or a back-off.
  *
  * The scope is released when `work` ends, also by a failure, a cancellation or `continueAsNew`. A terminated run
  * cannot release, so the next run with its workflow id replaces it. Other workflows wait until the TTL ends.

@@ -7,6 +7,10 @@ export const ACQUIRE = 'epochd.acquire';
 export const RELEASE = 'epochd.release';
 /** An empty step. It moves the pending steps to an epoch without those that were given up. */
 export const FENCE = 'epochd.fence';
+/** Stays pending while a block is open. Each attempt sends one keepalive. */
+export const RENEW = 'epochd.renew';
+/** The type of the benign failure with which a renewal schedules the next one. */
+export const RENEWED = 'EpochdRenewed';
 /** The header of a step. It is a JSON list of `StepGrant`, outermost first. */
 export const GRANTS_HEADER = 'epochd-grants';
 /** The type of a step's failure if its position predates the workflow's reset. Its detail is the step's run id. */
@@ -17,7 +21,12 @@ export const OLD_RUN =
 
 /** Whether an activity belongs to this package, and is no step. */
 export function isOwnActivity(type: string): boolean {
-  return type === ACQUIRE || type === RELEASE;
+  return type === ACQUIRE || type === RELEASE || type === RENEW;
+}
+
+/** Returns the task queue of `RENEW`, for the blocks whose `ACQUIRE` runs on `taskQueue`. */
+export function renewalQueue(taskQueue: string): string {
+  return `${RENEW}/${taskQueue}`;
 }
 
 /** The argument of `ACQUIRE`. */
@@ -36,6 +45,12 @@ export interface Terms {
 export interface Release {
   scope: string;
   handle: string | null;
+}
+
+/** The argument of `RENEW`. */
+export interface Renewal {
+  handle: string;
+  ttl_ms: number;
 }
 
 /** The result of `ACQUIRE`. */

@@ -4,9 +4,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { activityInfo } from '@temporalio/activity';
 import { currentGrant, type Grant, GrantLost } from 'epochd';
+import { nodes } from '../postgres/stage.js';
 import { until } from '../support/cluster.js';
 import { warningsWith } from '../support/warnings.js';
-import { Hang, outcomeOf, pool, running, type Running, stateOf, story } from './workflows.js';
+import { Hang, outcomeOf, pool, renewalOf, running, type Running, stateOf, story } from './workflows.js';
 
 test('two workflows that read in one activity and write in the next lose no update', async (t) => {
   const hang = new Hang(t);
@@ -58,7 +59,7 @@ test('after a terminate, the next run replaces the zombie', async (t) => {
 
 test("a step's stuck attempt does not write after its retry and the next step", async (t) => {
   const hang = new Hang<Running>(t);
-  const { serve, run, write, stored, refusals } = story(t);
+  const { id, scope, serve, run, write, stored, refusals } = story(t);
   await serve({
     draft: () => (activityInfo().attempt === 1 ? hang.wait(running()) : write('draft').then(() => 'done')),
     final: () => write('final').then(() => 'done'),
@@ -68,8 +69,10 @@ test("a step's stuck attempt does not write after its retry and the next step", 
   await stuck.retry();
   await until(async () => (await stored()).length === 2);
   assert.equal(await outcomeOf(write('late', stuck.g)), 'AttemptReplaced');
+  await renewalOf(workflow);
   await workflow.signal('go');
   await workflow.result();
+  assert.equal((await nodes.get(`/v1/task?task=temporal-run/default/${id}/${scope}`)).attempt, 0);
   assert.deepEqual([await stored(), await refusals()], [['draft', 'final'], ['EPOCH_SUPERSEDED']]);
 });
 

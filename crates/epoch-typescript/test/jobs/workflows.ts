@@ -102,6 +102,14 @@ export async function scheduledBy(run: WorkflowHandle): Promise<unknown[]> {
   return (events ?? []).flatMap((event) => event.activityTaskScheduledEventAttributes?.activityType?.name ?? []);
 }
 
+/** Waits until the run's pending `epochd.renew` has renewed, and returns its description. */
+export function renewalOf(run: WorkflowHandle) {
+  return until(async () => {
+    const pending = (await run.describe()).raw.pendingActivities ?? [];
+    return pending.find(({ lastFailure }) => lastFailure?.applicationFailureInfo?.type === 'EpochdRenewed');
+  });
+}
+
 /** Resets a run to the workflow task that followed its first `count` finished activities. */
 export async function reset(run: WorkflowHandle, count: number): Promise<WorkflowHandle> {
   let finished = 0;
@@ -150,7 +158,7 @@ export function story(t: TestContext) {
         return stopped;
       };
       t.after(stop);
-      return { stop };
+      return { stop, worker };
     },
   };
 }

@@ -10,7 +10,7 @@ workflow.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from typing import Callable
 
 try:
@@ -38,6 +38,9 @@ class EpochdPlugin(SimplePlugin):
     activities in thread or process pools. It also passes this package through the workflow sandbox.
     Work that continues after `raise_complete_async()` must pass the result of `attempt_of` to its
     new grants.
+
+    Beside each worker that has activities or `barriers`, the plugin runs a small second one, which
+    renews the grants of open blocks. It polls the task queue `epochd.renew/QUEUE`.
 
     `client` and `barriers` are for `workflow_grant`. `client` defaults to the process's only open
     client, or else to `epochd.connect()`; a process pool always uses that default. `barriers` are
@@ -69,13 +72,22 @@ class EpochdPlugin(SimplePlugin):
         # If both the client and the worker have a plugin, the worker's comes last, and wins.
         others = [each for each in config["interceptors"] if not isinstance(each, _Interceptor)]
         config["interceptors"] = [*others, _Interceptor(self._barriers_of, config, self._client)]
-        activities = [each for each in config["activities"] if not GrantActivities.includes(each)]
+        activities = [each for each in config["activities"] if not GrantActivities.owner_of(each)]
         # A worker without activities must not begin to poll for them: it would fail those that
         # belong to the task queue's other workers.
         if activities or self._barriers is not None:
             own = GrantActivities(self._client, self._barriers_of)
             config["activities"] = [*activities, own.acquire, own.fence, own.release]
         return config
+
+    async def run_worker(
+        self, worker: worker.Worker, next: Callable[[worker.Worker], Awaitable[None]]
+    ) -> None:
+        """Renews the grants of `workflow_grant` while a worker that can acquire them runs."""
+        config = worker.config(active_config=True)
+        activities = [] if config.get("no_remote_activities") else config["activities"]
+        owners = list(filter(None, map(GrantActivities.owner_of, activities)))
+        await (owners[0].run_worker(worker, next) if owners else next(worker))
 
     def _barriers_of(self, scope: str) -> list[object] | None:
         barriers = self._barriers(scope) if callable(self._barriers) else self._barriers

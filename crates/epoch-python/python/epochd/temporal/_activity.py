@@ -21,6 +21,7 @@ from .._calls import log
 from .._client import Client
 from .._errors import GrantLost
 from ._attempts import attempt_of
+from ._deadline_watch import DeadlineWatch
 from ._limit import ActivityLimit
 from ._server import is_awaited
 from ._steps import BarriersOf, is_in_process_pool, run_step, wrapped
@@ -47,12 +48,13 @@ class ActivityInbound(worker.ActivityInboundInterceptor):
                 return await self._run_step(self.next, input)
         limit = ActivityLimit(info)
         attempt = Attempt(*named, limit)
+        watch = DeadlineWatch(limit, self._temporal, info)
         try:
-            with _loss_as_cancellation():
-                async with limit.corrected(self._temporal, info):
-                    if is_in_process_pool(input):
-                        return await self._run_in_pool(attempt, limit, input)
-                    return await self._run_here(attempt, limit, input)
+            with _loss_as_cancellation(), _unless_completed_later(watch.stop):
+                await watch.start(limit)
+                if is_in_process_pool(input):
+                    return await self._run_in_pool(attempt, limit, input)
+                return await self._run_here(attempt, limit, input)
         finally:
             await self._check_report(attempt, limit, is_step=bool(grants_in(input.headers)))
 
@@ -61,7 +63,7 @@ class ActivityInbound(worker.ActivityInboundInterceptor):
     ) -> Any:
         limit.bind()
         try:
-            with attempt.applied(), _abandoning_grants(attempt):
+            with attempt.applied(), _unless_completed_later(attempt.abandon_grants):
                 return await self._run_step(self.next, input)
         finally:
             await attempt.ask_async()
@@ -70,7 +72,8 @@ class ActivityInbound(worker.ActivityInboundInterceptor):
         self, attempt: Attempt, limit: ActivityLimit, input: worker.ExecuteActivityInput
     ) -> Any:
         try:
-            return await self._run_step(_InChild(self.next, attempt, limit), input)
+            with limit.shared_with_child():
+                return await self._run_step(_InChild(self.next, attempt, limit), input)
         except _ChildOutcome as outcome:
             attempt.replaced_by, attempt.doubt, attempt.given_up, result, error = outcome.args
         if error is not None:
@@ -144,7 +147,7 @@ def _run_in_child(
     limit.bind()
     result = None
     try:
-        with attempt.applied(), _abandoning_grants(attempt):
+        with attempt.applied(), _unless_completed_later(attempt.abandon_grants):
             result = run(*arguments)
     except BaseException as error:
         _raise_if_suspect(attempt, None, error)
@@ -160,14 +163,15 @@ def _raise_if_suspect(attempt: Attempt, result: object, error: BaseException | N
 
 
 @contextmanager
-def _abandoning_grants(attempt: Attempt) -> Iterator[None]:
+def _unless_completed_later(end: Callable[[], None]) -> Iterator[None]:
+    """Calls `end` after the block, unless the activity goes on in the background."""
     try:
         yield
     except BaseException as error:
         if not _completes_later(error):
-            attempt.abandon_grants()
+            end()
         raise
-    attempt.abandon_grants()
+    end()
 
 
 def _completes_later(error: BaseException) -> bool:

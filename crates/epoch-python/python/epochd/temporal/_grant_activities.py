@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Any
+from collections.abc import Awaitable, Iterator
+from typing import Any, Callable
 
 from temporalio import activity
 from temporalio.client import AsyncActivityCancelledError, AsyncActivityHandle
 from temporalio.converter import ActivitySerializationContext
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
+from temporalio.worker import Worker
 
+from .._attempt import Attempt
 from .._calls import log
 from .._client import Client, ambient_client
 from .._errors import AttemptReplaced, ScopeHeld, UsageError
 from ._attempts import attempt_of_run
+from ._renewals import renewing
 from ._steps import BarriersOf
 from ._wire import (
     ACQUIRE,
@@ -41,10 +45,20 @@ class GrantActivities:
         self._barriers_of = barriers_of
         #: The running waits. The event loop references its tasks only weakly.
         self._waits: set[asyncio.Task[None]] = set()
+        self._is_renewing = False
 
     @classmethod
-    def includes(cls, function: object) -> bool:
-        return isinstance(getattr(function, "__self__", None), cls)
+    def owner_of(cls, function: object) -> GrantActivities | None:
+        owner = getattr(function, "__self__", None)
+        return owner if isinstance(owner, cls) else None
+
+    async def run_worker(self, worker: Worker, next: Callable[[Worker], Awaitable[None]]) -> None:
+        """Runs the worker with one for renewals, even if its client has the plugin too."""
+        if self._is_renewing:
+            return await next(worker)
+        self._is_renewing = True
+        async with renewing(worker, self._client):
+            await next(worker)
 
     @activity.defn(name=ACQUIRE)
     async def acquire(self, request: Any) -> Any:
@@ -72,8 +86,8 @@ class GrantActivities:
         # higher attempt ends either. If one workflow task scheduled both, their numbers can be
         # equal, so add 1.
         task, attempt = attempt_of_run(activity.info(), scope)
-        with contextlib.suppress(ScopeHeld, AttemptReplaced):
-            async with client.grant(scope, task=task, attempt=attempt + 1):
+        with contextlib.suppress(ScopeHeld, AttemptReplaced), _forgotten(task, attempt + 1):
+            async with client.grant(scope):
                 pass
 
     async def _wait_and_report(self, request: GrantRequest) -> None:
@@ -106,12 +120,11 @@ class GrantActivities:
 
     async def _take(self, request: GrantRequest, pending: AsyncActivityHandle) -> RunGrant:
         info, scope = activity.info(), request["scope"]
-        task, attempt = attempt_of_run(info, scope)
         wait: float = WAIT_SECONDS_MAX
         if request["wait_ms"] is not None:
             waited = (info.started_time - info.scheduled_time).total_seconds()
             wait = max(request["wait_ms"] / 1000 - max(waited, 0), 0)
-        async with (self._client or ambient_client()).grant(
+        hold = (self._client or ambient_client()).grant(
             scope,
             wait=wait,
             ttl=request["ttl_ms"] / 1000,
@@ -120,13 +133,27 @@ class GrantActivities:
             audience=request["audience"],
             signatures=request["signatures"],
             barriers=self._barriers_of(scope),
-            task=task,
-            attempt=attempt,
-        ) as grant:
-            # A run that was terminated during the wait would block the scope for a whole TTL.
-            if not await _is_wanted(pending):
-                raise ApplicationError("the workflow no longer waits for the scope")
-            return RunGrant(run_handle=grant.detach(), run_id=info.workflow_run_id or "")
+        )
+        with _forgotten(*attempt_of_run(info, scope)):
+            async with hold as grant:
+                # A stale attempt, or a run that was terminated during the wait, would block the
+                # scope for a whole TTL.
+                if not await _is_wanted(pending):
+                    raise ApplicationError("the workflow no longer waits for the scope")
+                return RunGrant(run_handle=grant.detach(), run_id=info.workflow_run_id or "")
+
+
+@contextlib.contextmanager
+def _forgotten(task: str, number: int) -> Iterator[None]:
+    """Assigns grants to an attempt that the cluster forgets with its session.
+
+    Its number is a time, so each workflow would count as a retried task. Nothing needs the memory:
+    a stale acquire learns from Temporal that it is not wanted, and releases the scope.
+    """
+    attempt = Attempt(task, number)
+    attempt.is_remembered = False
+    with attempt.applied():
+        yield
 
 
 def _pending_activity() -> AsyncActivityHandle:

@@ -1,25 +1,22 @@
-"""Decides when Temporal has given up an activity's attempt."""
+"""Says, in any thread or process, whether Temporal has given up an activity's attempt."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import contextvars
 import math
+import struct
+import tempfile
 import time
-from collections.abc import AsyncIterator
+from collections.abc import Iterator
 from typing import Callable
 
 from temporalio import activity
-from temporalio.client import Client
 
 from .. import _native
-from ._server import is_awaited
+from ._server import Terms
 
-#: If the wall clock puts the deadline this much earlier than the lease clock does, the attempt may
-#: have reached this worker late.
-_LATE_SECONDS = 1.0
-_PAST_DEADLINE = "its deadline in Temporal has passed"
+_STORED_DEADLINE = struct.Struct("d")
 
 
 class ActivityLimit:
@@ -30,19 +27,15 @@ class ActivityLimit:
     """
 
     def __init__(self, info: activity.Info) -> None:
-        seconds = (
-            info.start_to_close_timeout.total_seconds() if info.start_to_close_timeout else None
-        )
-        if info.schedule_to_close_timeout:
-            since = info.scheduled_time
-            if info.attempt == 1:
-                # A workflow's reset restarts this time-out, but keeps the first scheduled time.
-                since = max(since, info.current_attempt_scheduled_time)
-            left = since + info.schedule_to_close_timeout - info.started_time
-            seconds = min(left.total_seconds(), seconds or math.inf)
-        self._seconds = math.inf if seconds is None else seconds
-        self._arrival = _native.lease_clock()
-        self.deadline = self._arrival + self._seconds
+        self.arrival = _native.lease_clock()
+        #: How long the attempt may run, by the latest time-outs that this worker knows.
+        self.seconds = Terms.at_start(info).seconds_for(info)
+        self._deadline = self.arrival + self.seconds
+        #: The SDK cancels an attempt soon after this many seconds, even if the time-out was raised.
+        #: From then on, only Temporal's answers count.
+        self.sdk_seconds = Terms(info.start_to_close_timeout, None).seconds_for(info)
+        #: The file through which a process pool's child follows the deadline.
+        self._path: str | None = None
         self._is_cancelled: Callable[[], bool] | None = None
 
     def bind(self) -> None:
@@ -51,43 +44,41 @@ class ActivityLimit:
 
     def reason(self) -> str | None:
         """Returns why Temporal has given the attempt up, or None if it has not."""
-        if _native.lease_clock() >= self.deadline:
-            return _PAST_DEADLINE
-        if self._is_cancelled and self._is_cancelled():
+        if self._path is not None:
+            # The parent removes the file when the activity's function has returned.
+            with contextlib.suppress(FileNotFoundError), open(self._path, "rb") as file:
+                (self._deadline,) = _STORED_DEADLINE.unpack(file.read())
+        if self._deadline == -math.inf:
+            return "Temporal no longer waits for it, as after its deadline"
+        now = _native.lease_clock()
+        if now >= self._deadline:
+            return "its deadline in Temporal has passed"
+        if now < self.arrival + self.sdk_seconds and self._is_cancelled and self._is_cancelled():
             return "Temporal has cancelled it"
         return None
 
+    def move_deadline(self, deadline: float) -> None:
+        if self._path is not None:
+            with open(self._path, "r+b") as file:
+                file.write(_STORED_DEADLINE.pack(deadline))
+        self._deadline = deadline
+
+    @contextlib.contextmanager
+    def shared_with_child(self) -> Iterator[None]:
+        """Makes pickled copies follow `move_deadline`. The SDK's own channels carry only events."""
+        with tempfile.NamedTemporaryFile(prefix="epochd-deadline-") as file:
+            self._path = file.name
+            try:
+                self.move_deadline(self._deadline)
+                yield
+            finally:
+                self._path = None
+
     def may_have_timed_out(self, info: activity.Info) -> bool:
         """Whether the attempt is old enough for Temporal to have timed it out and retried it."""
-        age = max(_native.lease_clock() - self._arrival, _age_by_wall_clock(info))
+        age = max(_native.lease_clock() - self.arrival, age_by_wall_clock(info))
         beat = info.heartbeat_timeout.total_seconds() if info.heartbeat_timeout else math.inf
-        return age >= min(self._seconds, beat)
-
-    @contextlib.asynccontextmanager
-    async def corrected(self, temporal: Client | None, info: activity.Info) -> AsyncIterator[None]:
-        """Brings the deadline forward if the attempt has reached this worker late.
-
-        An attempt can wait in the socket of a paused worker. The wall clock shows that, but so does
-        a wall clock that is ahead. So Temporal is asked when the wall clock says that time is up.
-        """
-        age = _age_by_wall_clock(info)
-
-        async def ask_when_due() -> None:
-            # Allow for the server's timer, which fires up to a second late.
-            await asyncio.sleep(self._seconds - age + _LATE_SECONDS)
-            if await is_awaited(temporal, info) is False:
-                self.deadline = -math.inf
-
-        if age <= _LATE_SECONDS:
-            yield
-            return
-        asking = asyncio.create_task(ask_when_due())
-        try:
-            if age >= self._seconds:
-                await asking
-            yield
-        finally:
-            asking.cancel()
+        return age >= min(self.seconds, beat)
 
 
 def cancellation_check() -> Callable[[], bool]:
@@ -112,5 +103,5 @@ def _is_cancelled_by_temporal() -> bool:
     return not (details.worker_shutdown if details else activity.is_worker_shutdown())
 
 
-def _age_by_wall_clock(info: activity.Info) -> float:
+def age_by_wall_clock(info: activity.Info) -> float:
     return time.time() - info.started_time.timestamp()

@@ -100,7 +100,7 @@ def _final_if_hopeless() -> Iterator[None]:
             raise
         message = (
             f"{lost.detail['message']}; what this run has read may be stale, so start a new run. "
-            "If it paused between steps for longer than its TTL, give workflow_grant more `ttl`"
+            "If all workers were away for most of its TTL, give workflow_grant more `ttl`"
         )
         raise ApplicationError(message, type="GrantLost", non_retryable=True) from None
 

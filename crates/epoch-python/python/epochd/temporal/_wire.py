@@ -18,8 +18,13 @@ ACQUIRE = "epochd.acquire"
 RELEASE = "epochd.release"
 #: An empty step. It moves the pending steps to an epoch without those that were given up.
 FENCE = "epochd.fence"
+#: Stays pending while a block is open. Each attempt sends one keepalive.
+RENEW = "epochd.renew"
 #: The activities that are no steps.
-OWN_ACTIVITIES = (ACQUIRE, RELEASE)
+OWN_ACTIVITIES = (ACQUIRE, RELEASE, RENEW)
+#: The type of the benign error with which a renewal schedules the next one.
+RENEWED = "EpochdRenewed"
+RENEWALS_PER_TTL = 4
 #: The type of the error with which a step refuses a grant from another run of its workflow. The
 #: error's only detail is the step's run id.
 RUN_RESET = "EpochdRunReset"
@@ -56,6 +61,11 @@ class ReleaseRequest(TypedDict):
     handle: str | None
 
 
+class RenewRequest(TypedDict):
+    handle: str
+    ttl_ms: int
+
+
 class RunGrant(TypedDict):
     """The result of `ACQUIRE`. `run_id` is Temporal's, of the last run known to use the grant.
 
@@ -79,6 +89,11 @@ class StepGrant(RunGrant):
 
     scope: str
     position: Position
+
+
+def renewal_queue(task_queue: str) -> str:
+    """Returns the task queue of `RENEW`, for the blocks whose `ACQUIRE` runs on `task_queue`."""
+    return f"{RENEW}/{task_queue}"
 
 
 def with_grants(headers: Mapping[str, Payload], grants: Sequence[StepGrant]) -> dict[str, Payload]:

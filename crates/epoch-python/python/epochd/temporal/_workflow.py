@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import itertools
 from collections.abc import Awaitable, Iterable
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import ContextVar
@@ -30,20 +31,26 @@ from ._wire import (
     OLD_RUN,
     OWN_ACTIVITIES,
     RELEASE,
+    RENEW,
     RUN_RESET,
     WAIT_SECONDS_MAX,
     GrantRequest,
+    RenewRequest,
     RunGrant,
     StepGrant,
+    renewal_queue,
     with_grants,
 )
 
 Input = TypeVar("Input", worker.StartActivityInput, worker.StartLocalActivityInput)
 
-#: The retries of this module's activities. The short back-off keeps a run within its TTL.
+#: The retries of this module's activities. The back-off is short, as others wait for the scope.
 _RETRIES = RetryPolicy(maximum_interval=timedelta(seconds=10))
 #: How long one attempt to release or to fence may take. It exceeds the client's default deadline.
 _CALL_TIME = timedelta(seconds=20)
+#: The bounds of a renewal's time-out, which is otherwise an eighth of the TTL.
+_RENEWAL_TIME_MIN = timedelta(seconds=1)
+_RENEWAL_TIME_MAX = _CALL_TIME
 
 _run: ContextVar[WorkflowInbound | None] = ContextVar("epochd.run", default=None)
 #: The `workflow_grant` blocks that enclose the caller, the outermost first.
@@ -68,16 +75,17 @@ def workflow_grant(
     plugin's `barriers` refuse the earlier attempt. Activities that overlap do not refuse each
     other.
 
-    The grant is renewed only while an activity runs, so `ttl` is the longest pause between two of
-    them. The scope is released however the block ends. If the run is terminated, the next run of
-    its workflow id replaces it, and other workflows wait for the TTL.
+    The workers renew the grant while the block is open, also during a timer or a back-off. The
+    grant outlasts an absence of all workers for at least half of `ttl`. The scope is released
+    however the block ends. If the run is terminated, the next run of its workflow id replaces it,
+    and other workflows wait for the TTL.
 
     If another workflow holds the scope, the block waits, by default without a limit. After `wait`,
     it raises an `ActivityError` whose cause has the type `ScopeHeld`. Once the grant is lost, each
     activity fails without a retry, and its cause has the type `GrantLost`.
 
-    `task_queue` names the workers that take and release the scope, and defaults to the workflow's
-    own queue. The other options are those of `Client.grant`.
+    `task_queue` names the workers that take, renew and release the scope, and defaults to the
+    workflow's own queue. The other options are those of `Client.grant`.
     """
     request = GrantRequest(
         scope=_settings.scope(scope),
@@ -99,6 +107,7 @@ class _Block:
         self._was_entered = False
         self._releasing: asyncio.Task[None] | None = None
         self._fencing: asyncio.Task[None] | None = None
+        self._renewing: workflow.ActivityHandle[Any] | None = None
         self._positions = Positions()
         self._grant: RunGrant | None = None
 
@@ -124,6 +133,7 @@ class _Block:
         except (ActivityError, asyncio.CancelledError) as error:
             await self._release(error)
             raise
+        self._start_renewals()
         # A task can outlive the block that started it, and then take that block's scope anew.
         _blocks.set((*(outer for outer in _blocks.get() if outer._scope != self._scope), self))
 
@@ -132,6 +142,26 @@ class _Block:
         if not isinstance(error, GeneratorExit):
             _blocks.set(tuple(block for block in _blocks.get() if block is not self))
             await self._release(error)
+
+    def _start_renewals(self) -> None:
+        # The run's end may have begun to release the scope during the acquire.
+        if self._grant is None or self._releasing or self.is_from_old_worker:
+            return
+        ttl_ms = self._request["ttl_ms"]
+        ttl = timedelta(milliseconds=ttl_ms)
+        self._renewing = workflow.start_activity(
+            RENEW,
+            RenewRequest(handle=self._grant["run_handle"], ttl_ms=ttl_ms),
+            # A default id is a small number, which the workflow may give to an activity of its own.
+            activity_id=f"{RENEW}/{next(self._owner.renewal_numbers)}",
+            task_queue=renewal_queue(self._task_queue or workflow.info().task_queue),
+            # Several renewals in a row can fail, or be lost with their workers, within the TTL.
+            start_to_close_timeout=min(max(ttl / 8, _RENEWAL_TIME_MIN), _RENEWAL_TIME_MAX),
+            retry_policy=RetryPolicy(initial_interval=ttl / 16, backoff_coefficient=1),
+            summary=self._scope,
+        )
+        # Only the next step reports a loss. An unread error would be logged.
+        self._renewing.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     def begin_step(self) -> StepGrant:
         assert self._grant is not None
@@ -201,6 +231,8 @@ class _Block:
     def start_release(self) -> asyncio.Task[None]:
         """Schedules the release, unless that was done before."""
         if self._releasing is None:
+            if self._renewing is not None:
+                self._renewing.cancel()
             handle = self._grant.get("run_handle") if self._grant else None
             release = workflow.start_activity(
                 RELEASE,
@@ -237,6 +269,7 @@ class WorkflowInbound(worker.WorkflowInboundInterceptor):
         self.open_blocks: list[_Block] = []
         #: Whether the run has its outcome, and only waits for releases.
         self.is_ending = False
+        self.renewal_numbers = itertools.count(1)
 
     def init(self, outbound: worker.WorkflowOutboundInterceptor) -> None:
         super().init(_Outbound(outbound))

@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { setTimeout } from 'node:timers/promises';
 import { activityInfo, cancellationSignal, heartbeat } from '@temporalio/activity';
 import type { WorkflowHandle } from '@temporalio/client';
 import { currentAttempt, type Grant } from 'epochd';
@@ -74,6 +75,28 @@ test('a reset of the workflow restarts the scheduleToCloseTimeout', async (t) =>
   await failureOf(run);
   await (await resetTo(run, duringStep)).result();
   assert.deepEqual(await stored(), ['in time']);
+});
+
+test('a retry after a reset keeps its grant until the restarted scheduleToCloseTimeout', async (t) => {
+  const [old, retry] = [new Hang(t), new Hang<Grant>(t)];
+  const { scope, serve, start, write } = story(t);
+  let calls = 0;
+  await serve({
+    async step() {
+      if (calls++ === 0) return old.wait();
+      if (activityInfo().attempt === 1) throw new Error('the first attempt after the reset fails');
+      await client.withGrant(scope, (g) => retry.wait(g));
+    },
+  });
+  const run = await start('outside', [{ steps: ['step'], activity: { scheduleToCloseTimeout: '20s' } }]);
+  await old.reached();
+  const duringStep = await addTask(run);
+  await setTimeout(10_000);
+  await resetTo(run, duringStep);
+  const g = await retry.reached();
+  await setTimeout(12_000);
+  await write('in time', g);
+  await until(async () => !(await isHeld(scope)));
 });
 
 test('an overdue activity leaves the queue, and with a lock delay only stops renewing', async (t) => {
@@ -234,19 +257,6 @@ test('an attempt that Temporal still waits for fails loudly', async (all) => {
     });
     const failure = await lastFailureOf(await start('outside', [{ steps: ['refused'] }]));
     assert.equal(failure?.applicationFailureInfo?.type, 'AttemptReplaced');
-  });
-
-  await all.test('if its time-out was raised while it ran', async (t) => {
-    const hang = new Hang<Grant>(t);
-    const { scope, serve, start } = story(t);
-    const slow = () => client.withGrant(scope, (g) => (activityInfo().attempt === 1 ? hang.wait(g) : undefined));
-    await serve({ slow });
-    const run = await start('outside', [{ steps: ['slow'], activity: { startToCloseTimeout: '3s' } }]);
-    const g = await hang.reached();
-    await raiseTimeout(run);
-    await until(() => g.lost);
-    hang.end();
-    assert.match((await lastFailureOf(run))?.message ?? '', /given up/);
   });
 });
 

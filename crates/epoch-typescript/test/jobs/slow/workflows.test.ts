@@ -6,7 +6,8 @@ import { Client as McpClient } from '@modelcontextprotocol/sdk/client/index.js';
 import { StreamableHTTPClientTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
 import { activityInfo, ApplicationFailure, CompleteAsyncError, type Context } from '@temporalio/activity';
 import type { WorkflowHandle } from '@temporalio/client';
-import { bundleWorkflowCode, Worker } from '@temporalio/worker';
+import type { Payload, PayloadCodec } from '@temporalio/common';
+import { bundleWorkflowCode, NativeConnection, Worker } from '@temporalio/worker';
 import { connect, currentGrant, type Grant, GrantLost } from 'epochd';
 import { fenceTools } from 'epochd/gateway';
 import { type ActivityFence, epochdPlugin, fenceActivities } from 'epochd/temporal';
@@ -16,6 +17,7 @@ import { newLedger, until } from '../../support/cluster.js';
 import { start as startProcess } from '../stage.js';
 import { address, namespace, service } from '../temporal.js';
 import { failureOf, Hang, logged, logger, outcomeOf, pool, reset, scheduledBy, stateOf, story } from '../workflows.js';
+import { renewalOf } from '../workflows.js';
 import { activityPollers, addTask, resetTo, running, type Running, workflowBundle, workflowsPath } from '../workflows.js';
 
 const epoch = () => Promise.resolve(currentGrant().epoch);
@@ -124,10 +126,15 @@ test('a replaced run', async (all) => {
   });
 
   await all.test('a step whose grant has expired does not run, and is not retried', async (t) => {
-    const { scope, serve, run, fence } = story(t);
-    await serve({ never: () => assert.fail('the step has run') });
-    const paused = await run(['await signal', 'never'], { grant: { ttl: '1s' } });
-    await until(async () => (await fence()).length > 0 && !(await isHeld(scope)) && !(await isPending(paused)));
+    const { scope, serve, run } = story(t);
+    const activities = { never: () => assert.fail('the step has run') };
+    const first = await serve(activities, { maxCachedWorkflows: 0 });
+    const paused = await run(['await signal', 'never'], { grant: { ttl: '3s' } });
+    await until(async () => (await scheduledBy(paused)).includes('epochd.renew'));
+    await first.stop();
+    await until(async () => !(await isHeld(scope)));
+    await serve(activities);
+    await until(async () => !(await isPending(paused)));
     await paused.signal('go');
     assert.match(await failureOf(paused), /^GrantLost: /);
   });
@@ -316,7 +323,7 @@ test("a step's stuck attempt", async (all) => {
     beside.end();
     await workflow.result();
     assert.deepEqual([await stored(), await refusals()].map((each) => each[0]), ['beside', 'EPOCH_SUPERSEDED']);
-    assert.deepEqual((await scheduledBy(workflow)).slice(1, -1), ['stuck', 'beside', 'epochd.fence']);
+    assert.deepEqual((await scheduledBy(workflow)).slice(2, -1), ['stuck', 'beside', 'epochd.fence']);
     await Worker.runReplayHistory({ workflowBundle }, await workflow.fetchHistory());
   });
 
@@ -369,7 +376,7 @@ test("a step's stuck attempt", async (all) => {
     // Only a reset during the back-off gives the next attempt the number 1.
     const workflow = await run(['step'], { activity: { retry: { initialInterval: '1h' } } });
     await (await stuck.reached()).retry();
-    await service.resetActivity({ namespace, execution: { workflowId: id }, id: '2' });
+    await service.resetActivity({ namespace, execution: { workflowId: id }, id: '3' });
     assert.equal(await retry.reached(), 1);
     stuck.end();
     await until(() => logged.some((line) => line.includes('not reported') && line.includes(id)));
@@ -436,6 +443,46 @@ test('two blocks of one scope take turns, and nested blocks of two scopes give a
   const epochs = (await (await start('blocksSideBySide', [plan, plan, plan])).result()) as number[];
   assert.equal(new Set(epochs).size, 3);
   assert.deepEqual(await (await run(['nest another'])).result(), [`${scope}/inner`, scope]);
+});
+
+test("renewals use the worker's codec and its new connection, but not its connection's plugins", async (t) => {
+  const { serve, run, id } = story(t);
+  const queues: string[] = [];
+  const configureWorker = <Options extends { taskQueue: string }>(options: Options) => {
+    queues.push(options.taskQueue);
+    return options;
+  };
+  const plugins = [{ name: 'spy', configureWorker }];
+  const [old, next] = await Promise.all([1, 2].map(() => NativeConnection.connect({ address, plugins })));
+  assert.ok(old && next);
+  // The codec moves the encoding's name to a key that no converter reads.
+  const hidden = ({ metadata, data }: Payload) => ({ metadata: { hidden: metadata?.encoding }, data }) as Payload;
+  const shown = (it: Payload) => (it.metadata?.hidden ? { ...it, metadata: { encoding: it.metadata.hidden } } : it);
+  const codec: PayloadCodec = {
+    encode: (payloads) => Promise.resolve(payloads.map(hidden)),
+    decode: (payloads) => Promise.resolve(payloads.map(shown)),
+  };
+  const { worker, stop } = await serve({ epoch }, { connection: old, dataConverter: { payloadCodecs: [codec] } });
+  const waiting = await run(['await signal', 'epoch'], { grant: { ttl: '8s' } });
+  await renewalOf(waiting);
+  worker.connection = next;
+  await old.close();
+  await until(async () => Number((await renewalOf(waiting)).attempt) > 3);
+  await waiting.terminate();
+  await stop();
+  await next.close();
+  assert.deepEqual(queues, [id]);
+});
+
+test('two versions of a worker can share a connection and a task queue', async (t) => {
+  const { serve, run } = story(t);
+  for (const buildId of ['1', '2']) {
+    const version = { deploymentName: 'reports', buildId };
+    await serve({ epoch }, { workerDeploymentOptions: { version, useWorkerVersioning: false } });
+  }
+  const waiting = await run(['await signal']);
+  await renewalOf(waiting);
+  await waiting.terminate();
 });
 
 test('code that outlives its block can take the scope again', async (t) => {
