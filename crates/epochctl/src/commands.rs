@@ -185,8 +185,8 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 
 /// Runs the command to its end.
 pub(crate) fn execute(args: CtlArgs) -> CliResult<ExitCode> {
-    if let CtlCommand::Run(args) = &args.command {
-        return args.run();
+    if let CtlCommand::Run(_) = args.command {
+        return run::RunArgs::run();
     }
     let runtime = tokio::runtime::Runtime::new()
         .map_err(|error| CliError::local(format!("cannot start: {error}"), "try again"))?;

@@ -78,7 +78,7 @@ mod writer;
 
 use std::process::ExitCode;
 
-use crate::supervisor::{signals, witness};
+use crate::supervisor::signals;
 use epochd_features as _;
 
 use crate::commands::CtlArgs;
@@ -88,9 +88,8 @@ const VERSION: &str = epochd_version::version!();
 
 /// Runs the command that this process's arguments name.
 pub fn main() -> ExitCode {
-    // This program is also the witness and the watchdog of `run`, and the hook of a git server.
-    let other_role = witness::main().or_else(commands::watchdog_main);
-    if let Some(code) = other_role.or_else(commands::git_hook::main) {
+    // This program is also the watchdog of `run`, and the hook of a git server.
+    if let Some(code) = commands::watchdog_main().or_else(commands::git_hook::main) {
         return code;
     }
     signals::unblock();

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! run                  stands in for the command: its caller signals it, and waits for it
-//! ├─ epoch-witness     tells which signals went to the caller's whole process group
+//! ├─ sh, the witness   tells which signals went to the caller's whole process group
 //! └─ epoch-watchdog    holds the scope, and ends the command if the scope is lost or `run` dies
 //!    └─ the command    and all that it starts
 //! ```
@@ -12,19 +12,20 @@
 //! pipelines work as they do without `run`. Only the watchdog leaves both, so that neither Ctrl-Z
 //! nor a KILL to the group reaches it.
 //!
-//! In this module, `run` means the process that the caller has started. All three are the same
-//! program. With a grant, the watchdog creates a [`RunFolder`] and starts a [`ProcessTree`]. It then
-//! awaits [`supervise()`], beside [`RunFolder::keep_current`] and [`refresh_certificate`].
+//! In this module, `run` means the process that the caller has started. The watchdog is the same
+//! program. With a grant, it creates a [`RunFolder`] and starts a [`ProcessTree`]. It then awaits
+//! [`supervise()`], beside [`RunFolder::keep_current`] and [`refresh_certificate`].
 //!
 //! | Subject | File | Holds |
 //! | --- | --- | --- |
 //! | Processes | `stand_in.rs` | `run`. |
 //! | | `witness.rs` | The witness. |
-//! | | `link.rs` | How the three are started, and their messages. |
+//! | | `link.rs` | How the watchdog is started, and the messages between the three. |
 //! | Decisions | `supervise.rs` | Which event sends which signal to the command. |
 //! | | `caller.rs` | What the caller has done to `run`: signalled, stopped or killed it. |
 //! | | `grace.rs` | The time between TERM and KILL. |
 //! | The command | `tree.rs` | How the watchdog starts and controls the command. |
+//! | | `backstop.rs` | The KILL at the lease's end. |
 //! | | `environment.rs` | The command's variables. |
 //! | | `descendants.rs` | Finding and signalling all that the command has started. |
 //! | | `lineage.rs` | Tracking the descendants on macOS, where orphans leave the tree. |
@@ -35,6 +36,7 @@
 //! | | `terminal.rs` | The terminal's modes. |
 //! | | `platform.rs`, `platform/` | What differs between Linux and macOS. |
 
+mod backstop;
 mod caller;
 mod descendants;
 mod environment;
@@ -50,7 +52,7 @@ mod stand_in;
 mod supervise;
 mod terminal;
 mod tree;
-pub(crate) mod witness;
+mod witness;
 
 pub(crate) use self::caller::Caller;
 pub(crate) use self::folder::{RunFolder, is_abandoned, refresh_certificate};

@@ -39,31 +39,30 @@ def like(reference, *variants):
     return register
 
 
-def process(pid, number):
-    os.kill(pid, number)
+# Each of these returns the arguments of `kill` for the wrapper with this process id.
 
 
-def group(pid, number):
-    os.killpg(pid, number)
+def process(pid):
+    return [pid]
 
 
-def process_then_group(pid, number):
-    """As `timeout` does. Both may reach a command, and they may merge, so that counts as one."""
-    if len(family(pid)) > 1:
-        os.kill(pid, number)
-    os.killpg(pid, number)
+def group(pid):
+    return [-pid]
 
 
-def every_process(pid, number):
-    for member in family(pid):
-        os.kill(member, number)
+def process_then_group(pid):
+    """As `timeout` does. Without a wrapper the two signals may merge or not, so it sends one."""
+    return [pid, -pid] if len(family(pid)) > 1 else [-pid]
 
 
-def by_pattern(pid, number):
-    """As `pkill -f` does."""
-    for member in family(pid):
-        if b"programs.py" in Path(f"/proc/{member}/cmdline").read_bytes():
-            os.kill(member, number)
+def every_process(pid):
+    return family(pid)
+
+
+def by_program(pid):
+    """As `pidof PROGRAM` lists them."""
+    program = os.readlink(f"/proc/{pid}/exe")
+    return [each for each in family(pid)[::-1] if os.readlink(f"/proc/{each}/exe") == program]
 
 
 def counted(stage, pid):
@@ -74,12 +73,12 @@ def counted(stage, pid):
     return sorted(stage.lines("signals"))
 
 
-@like(NO_FORK, process, group, process_then_group, every_process, by_pattern)
-def each_signal_arrives_once(stage, send):
+@like(NO_FORK, process, group, process_then_group, every_process, by_program)
+def each_signal_arrives_once(stage, targets):
     job = stage.start(f"exec $W $P count {' '.join(SIGNALS)}")
     stage.command()
-    for name in SIGNALS:
-        send(job.pid, signal.Signals[f"SIG{name}"])
+    ids = " ".join(map(str, targets(job.pid)))
+    assert stage.run("; ".join(f"kill -{name} -- {ids}" for name in SIGNALS)) == (0, "", "")
     stage.lines("signals", len(SIGNALS))
     return counted(stage, job.pid), ending(job)
 
@@ -88,7 +87,7 @@ def each_signal_arrives_once(stage, send):
 def a_fatal_signal_ends_the_wrapper_too(stage, name):
     job = stage.start(f"exec $W {SLEEP}")
     stage.command()
-    group(job.pid, signal.Signals[f"SIG{name}"])
+    os.killpg(job.pid, signal.Signals[f"SIG{name}"])
     return ending(job)
 
 

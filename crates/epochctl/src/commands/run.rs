@@ -47,8 +47,8 @@ pub(crate) fn watchdog_main() -> Option<ExitCode> {
 
 impl RunArgs {
     /// Starts the watchdog, and waits for it. Call this before any other thread is started.
-    pub(crate) fn run(&self) -> CliResult<ExitCode> {
-        let code = stand_in(&self.command).map_err(not_supervised)?;
+    pub(crate) fn run() -> CliResult<ExitCode> {
+        let code = stand_in().map_err(not_supervised)?;
         code.map(ExitCode::from).ok_or_else(watchdog_died)
     }
 

@@ -20,7 +20,7 @@ use crate::supervisor::signals::{self, CaughtSignals, ECHO, JOB_STOPS};
 
 /// How long a sender such as systemd may take from one process to the next. A signal to `run` alone
 /// reaches the command this much later.
-const ROUND: Duration = Duration::from_millis(100);
+const ROUND: Duration = Duration::from_millis(250);
 
 /// How often the watchdog looks at the state of `run`.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -113,7 +113,9 @@ pub(crate) struct Caller {
     events: VecDeque<CallerEvent>,
     state: RunState,
     stopped_looks: u32,
-    is_job_stopped: bool,
+    /// After a signal of job control, how many more looks may find `run` running before that signal is
+    /// forgotten. In an orphaned process group, it stops nothing.
+    job_stop_looks: u32,
     has_command: bool,
     has_died: bool,
 }
@@ -139,7 +141,7 @@ impl Caller {
             events: VecDeque::new(),
             state: RunState::Running,
             stopped_looks: 0,
-            is_job_stopped: false,
+            job_stop_looks: 0,
             has_command: false,
             has_died: false,
         })
@@ -169,7 +171,7 @@ impl Caller {
     }
 
     /// Returns an [interruption](Self::interruption) that has been sent so far.
-    pub(crate) async fn past_interruption(&mut self) -> Option<i32> {
+    pub(super) async fn past_interruption(&mut self) -> Option<i32> {
         let is_quiet = self.round.is_none();
         self.settle();
         if is_quiet {
@@ -246,8 +248,7 @@ impl Caller {
 
     fn witnessed(&mut self, number: i32) {
         match Signal::from_named_raw(number) {
-            Some(Signal::CONT) => self.is_job_stopped = false,
-            Some(signal) if JOB_STOPS.contains(&signal) => self.is_job_stopped = true,
+            Some(signal) if JOB_STOPS.contains(&signal) => self.job_stop_looks = FROZEN_LOOKS,
             _ => self.received(number, |by| by.witness = true),
         }
     }
@@ -323,13 +324,16 @@ impl Caller {
             false => 0,
         };
         let state = match self.stopped_looks {
-            0 => RunState::Running,
+            0 => {
+                self.job_stop_looks = self.job_stop_looks.saturating_sub(1);
+                RunState::Running
+            }
             _ if !self.has_command => {
                 // Stop too, so as not to take a scope. `run` continues this process.
                 _ = kill_process(getpid(), Signal::STOP);
                 return;
             }
-            _ if self.is_job_stopped => RunState::Suspended,
+            _ if self.job_stop_looks > 0 => RunState::Suspended,
             FROZEN_LOOKS.. => RunState::Frozen,
             _ => self.state,
         };

@@ -5,10 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, test_kill_process_group,
-    waitid,
-};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 
 use crate::supervisor::lineage::Lineage;
 use crate::supervisor::open_calls::OpenCalls;
@@ -210,22 +207,15 @@ impl Descendants {
 
     /// Sends a signal to the command's own process group, if it has one.
     pub(crate) fn signal_group(&mut self, signal: Signal) {
-        if !lists_processes() || self.all().iter().any(|process| self.is_in_group(*process)) {
-            _ = kill_process_group(self.command, signal);
-        }
+        let found = self.all();
+        self.signal_group_of(&found, signal);
     }
 
-    /// Signals what a walk may have missed: the command's own process group, but only if it still has
-    /// a member. Once the group is empty, the system may reuse its id for another group.
+    /// Signals the command's own process group, but only if it still has a member. Once the group is
+    /// empty, the system may reuse its id for another group.
     fn signal_group_of(&self, found: &[Pid], signal: Signal) {
-        if found.iter().any(|process| self.is_in_group(*process)) {
+        if !lists_processes() || found.iter().any(|process| self.is_in_group(*process)) {
             _ = kill_process_group(self.command, signal);
-        } else if !lists_processes() && kill_process_group(self.command, signal).is_err() {
-            let probe = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-            let is_child = waitid(WaitId::Pid(self.command), probe).is_ok();
-            if is_child {
-                _ = kill_process(self.command, signal);
-            }
         }
     }
 

@@ -15,12 +15,31 @@ const LOST_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct GracePeriod {
     given: Option<Duration>,
     ttl: Duration,
+    is_step: bool,
 }
 
 impl GracePeriod {
     /// The grace period for a session with this TTL. The default for `given` is 10 s.
     pub(crate) fn new(given: Option<Duration>, ttl: Duration) -> Self {
-        Self { given, ttl }
+        Self {
+            given,
+            ttl,
+            is_step: false,
+        }
+    }
+
+    /// Says whether the command is a step of a pipeline.
+    pub(crate) fn of_step(self, is_step: bool) -> Self {
+        Self { is_step, ..self }
+    }
+
+    /// Returns the grace period after the death of `run`. A step has none, because its pipeline's
+    /// clean-up may release the scope at once.
+    pub(crate) fn after_death(self) -> Duration {
+        match self.is_step {
+            true => Duration::ZERO,
+            false => self.after_loss(),
+        }
     }
 
     /// Returns the grace period that applies while the lease is still being renewed.

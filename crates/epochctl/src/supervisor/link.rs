@@ -1,9 +1,8 @@
-//! Starts the watchdog and the witness, and defines the messages on the socket that joins them with
-//! `run`.
+//! Starts the watchdog, and defines the messages on the socket that joins it with `run` and the witness.
 //!
 //! `run` sends its standard input and an [`Assignment`]. From then on, it and the witness send
 //! [`Notice`]s, and the watchdog sends [`Report`]s. Each message but the first is a line of JSON. All
-//! ends are the same executable file, so the format need not be stable.
+//! of them come from one executable file, so the format need not be stable.
 
 use std::env;
 use std::ffi::OsString;
@@ -71,7 +70,9 @@ impl WatchdogLink {
         other_end: UnixStream,
         assignment: &Assignment,
     ) -> io::Result<Pid> {
-        let watchdog = own_program_as(WATCHDOG)
+        let by_name = || env::args_os().next().unwrap_or_default().into();
+        let watchdog = Command::new(platform::own_program().unwrap_or_else(by_name))
+            .arg0(WATCHDOG)
             .stdin(OwnedFd::from(other_end))
             .spawn()?;
         send_file(&*socket, io::stdin().as_fd())?;
@@ -82,7 +83,8 @@ impl WatchdogLink {
     /// If this process was started as a watchdog, reads its assignment, and takes over the standard
     /// input of `run`.
     pub(crate) fn accept() -> Option<io::Result<Self>> {
-        was_started_as(WATCHDOG).then(|| {
+        (env::args_os().next()? == WATCHDOG).then(|| {
+            platform::set_process_name(WATCHDOG);
             let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
             nix::unistd::dup2_stdin(receive_file(&socket)?)?;
             let (mut reader, mut first) = (BufReader::new(&socket), String::new());
@@ -99,23 +101,6 @@ impl WatchdogLink {
     pub(crate) fn exit(self, code: u8) {
         send(&self.socket, &Report::Exit(code));
     }
-}
-
-/// The command line that starts this program under another name.
-pub(super) fn own_program_as(name: &str) -> Command {
-    let by_name = || env::args_os().next().unwrap_or_default().into();
-    let mut command = Command::new(platform::own_program().unwrap_or_else(by_name));
-    command.arg0(name);
-    command
-}
-
-/// Whether this process was started under `name`. If so, `pkill` and `top` know it by that name too.
-pub(super) fn was_started_as(name: &str) -> bool {
-    let is_named = env::args_os().next().is_some_and(|own| own == name);
-    if is_named {
-        platform::set_process_name(name);
-    }
-    is_named
 }
 
 fn line(message: &impl Serialize) -> Vec<u8> {

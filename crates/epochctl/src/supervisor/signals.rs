@@ -78,12 +78,13 @@ pub(crate) fn unblock() {
     _ = SigSet::empty().thread_set_mask();
 }
 
-pub(super) fn block_all() {
-    _ = SigSet::all().thread_set_mask();
-}
-
-pub(super) fn unblock_stops_and_faults() {
-    _ = set_of(JOB_STOPS.into_iter().chain(FAULTS).map(Signal::as_raw)).thread_unblock();
+/// Blocks all signals but those that stop a job or report a fault.
+pub(super) fn block() {
+    let mut blocked = SigSet::all();
+    for signal in &set_of(JOB_STOPS.into_iter().chain(FAULTS).map(Signal::as_raw)) {
+        blocked.remove(signal);
+    }
+    _ = blocked.thread_set_mask();
 }
 
 /// Yields the number of each of these signals and of [`ECHO`], when it arrives. All threads must have

@@ -3,7 +3,6 @@
 //!
 //! Invariant: it exits only when no known descendant is left. If the watchdog dies, it kills them.
 
-use std::ffi::OsString;
 use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -19,7 +18,7 @@ use crate::supervisor::descendants::{Descendants, KILL_INTERVAL};
 use crate::supervisor::link::{self, Assignment, Notice, Report, WatchdogLink};
 use crate::supervisor::platform;
 use crate::supervisor::signals::{self, ECHO};
-use crate::supervisor::terminal::TerminalModes;
+use crate::supervisor::terminal::{self, TerminalModes};
 use crate::supervisor::witness::Witness;
 
 /// What the watchdog has reported before it closed the link.
@@ -34,7 +33,13 @@ struct Reported {
 /// `None` if the watchdog has died. Call this before any other thread is started.
 ///
 /// If a signal that this process has received too has ended the command, it ends this process.
-pub(crate) fn stand_in(command: &[OsString]) -> io::Result<Option<u8>> {
+pub(crate) fn stand_in() -> io::Result<Option<u8>> {
+    if !platform::lists_processes() && terminal::open().is_some() {
+        return Err(io::Error::other(
+            "at a terminal, its descendants can be found only in /proc, which is not mounted for \
+             this PID namespace; mount it, or leave the terminal with `setsid -w epochctl run`",
+        ));
+    }
     let terminal = TerminalModes::save();
     let is_subreaper = platform::adopt_orphans()?;
     // A shell that ends with `exec epochctl run` leaves its children to this process.
@@ -45,13 +50,14 @@ pub(crate) fn stand_in(command: &[OsString]) -> io::Result<Option<u8>> {
         caught: signals::of_a_watchdog(),
     };
     let (mut socket, other_end) = UnixStream::pair()?;
-    signals::block_all();
-    let mut witness = Witness::spawn(command, &socket)?;
-    signals::unblock_stops_and_faults();
+    signals::block();
     let watchdog = WatchdogLink::spawn(&mut socket, other_end, &assignment)?;
-    drop(witness.ask());
+    signals::unblock();
+    // On a system without a shell, every signal counts as sent to `run` alone.
+    let witness = Witness::spawn(&assignment.caught, &socket).ok();
+    signals::block();
 
-    let own_children = [watchdog, witness.id];
+    let own_children = [Some(watchdog), witness.as_ref().map(|witness| witness.id)];
     thread::Builder::new().spawn(move || reap(own_children))?;
     let is_over = Arc::new(AtomicBool::new(false));
     let reporting = {
@@ -60,7 +66,7 @@ pub(crate) fn stand_in(command: &[OsString]) -> io::Result<Option<u8>> {
     };
     let reported = follow(&socket, witness);
     // Leave no zombie: a container's first process may reap nothing.
-    for child in own_children {
+    for child in own_children.into_iter().flatten() {
         _ = waitpid(Some(child), WaitOptions::empty());
     }
     if reported.code.is_none() {
@@ -84,7 +90,7 @@ pub(crate) fn stand_in(command: &[OsString]) -> io::Result<Option<u8>> {
 }
 
 /// Serves the watchdog until it has exited.
-fn follow(socket: &UnixStream, mut witness: Witness) -> Reported {
+fn follow(socket: &UnixStream, mut witness: Option<Witness>) -> Reported {
     let mut reported = Reported::default();
     let lines = BufReader::new(socket).lines();
     for report in lines.map_while(|line| serde_json::from_str(&line.ok()?).ok()) {
@@ -98,7 +104,10 @@ fn follow(socket: &UnixStream, mut witness: Witness) -> Reported {
             }
             Report::Ask => {
                 signals::echo();
-                if witness.ask().is_err() {
+                if witness
+                    .as_mut()
+                    .is_none_or(|witness| witness.ask().is_err())
+                {
                     link::send(socket, &Notice::Witness(ECHO.as_raw()));
                 }
             }
@@ -124,10 +133,10 @@ fn report(watched: Vec<i32>, socket: &UnixStream, is_over: &AtomicBool) -> Vec<i
 }
 
 /// Reaps all children, and continues these if they are stopped.
-fn reap(own_children: [Pid; 2]) {
+fn reap(own_children: [Option<Pid>; 2]) {
     loop {
         match wait(WaitOptions::UNTRACED) {
-            Ok(Some((id, status))) if status.stopped() && own_children.contains(&id) => {
+            Ok(Some((id, status))) if status.stopped() && own_children.contains(&Some(id)) => {
                 _ = kill_process(id, Signal::CONT);
             }
             Ok(_) | Err(Errno::INTR) => {}

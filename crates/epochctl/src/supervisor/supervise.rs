@@ -77,6 +77,7 @@ pub(crate) async fn supervise(
     let mut is_lost = false;
     let code = loop {
         let is_ending = ran_out || is_lost;
+        let is_stopped = tree.is_paused() || caller.state() != RunState::Running;
         let may_resume = tree.is_paused() && caller.state() == RunState::Running && !is_lost;
         tokio::select! {
             biased;
@@ -88,7 +89,7 @@ pub(crate) async fn supervise(
             },
             () = lost(grant), if !is_lost => {
                 is_lost = true;
-                if ran_out || tree.is_paused() || caller.state() != RunState::Running {
+                if ran_out || is_stopped {
                     // Kill at once. Either the tree has used up its grace period, or it is stopped,
                     // and resuming it would let it run at the same time as the next holder.
                     tree.kill();
@@ -100,7 +101,7 @@ pub(crate) async fn supervise(
                     kill.within(grace.after_loss());
                 }
             }
-            () = runs_out(session, grace.before_expiry()), if !is_ending && !tree.is_paused() => {
+            () = runs_out(session, grace.before_expiry()), if !is_ending && !is_stopped => {
                 ran_out = true;
                 tree.end();
                 let left = session.left();
@@ -134,7 +135,10 @@ pub(crate) async fn supervise(
                         tree.pause();
                     }
                 }
-                CallerEvent::Died => session.leave_to_expire(),
+                CallerEvent::Died => {
+                    session.leave_to_expire();
+                    kill.within(grace.after_death());
+                }
             },
             () = end_leftovers.due(), if !is_ending => {
                 end_leftovers = Timer::Done;

@@ -3,9 +3,6 @@
 //! Invariant: [`TreeEvent::AllExited`] comes only when no known descendant is left. The scope is
 //! released then, so a survivor would work beside the next holder.
 //!
-//! Invariant: the descendants get KILL when the lease ends, whatever else happens. Only a gateway's
-//! wrapper with an open call is spared (`open_calls.rs`).
-//!
 //! On Linux the watchdog is the subreaper of the command's orphans. So all descendants stay in its
 //! tree, and it learns from the kernel when the last one is gone. On macOS, it tracks them
 //! (`lineage.rs`).
@@ -13,8 +10,7 @@
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command};
-use std::time::Duration;
+use std::process::Command;
 
 use epoch_client::Grant;
 use rustix::io::Errno;
@@ -24,17 +20,13 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::exit::RUN_FAILED;
+use crate::supervisor::backstop::{Backstop, POLL_INTERVAL};
 use crate::supervisor::caller::{Caller, Reach};
 use crate::supervisor::descendants::{Descendants, Group, KILL_INTERVAL, group_of};
-use crate::supervisor::folder::{RunFiles, RunFolder};
-use crate::supervisor::lease_deadline::LeaseDeadline;
+use crate::supervisor::folder::RunFolder;
 use crate::supervisor::link::Report;
 use crate::supervisor::signals::{CaughtSignals, EXIT_REQUESTS, JOB_STOPS};
 use crate::supervisor::{environment, platform, terminal};
-
-/// How often the watchdog reads the clock. One long timer would not do, because timers stop while
-/// the machine is suspended, but the lease keeps running.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The command and all its descendants. It reaps every child, so there can be only one tree.
 #[derive(Debug)]
@@ -44,8 +36,7 @@ pub(crate) struct ProcessTree<'a> {
     callers_group: Group,
     descendants: Descendants,
     child_signals: unix::Signal,
-    /// When all descendants are killed.
-    deadline: LeaseDeadline,
+    backstop: Backstop,
     /// The command's exit code, once it has exited.
     code: Option<u8>,
     has_reported_exit: bool,
@@ -70,6 +61,9 @@ pub(crate) enum StartError {
     /// The lease ended before the command could be started.
     #[error("the scope was lost before the command was started")]
     Expired,
+    /// The caller has sent the signal with this number.
+    #[error("stopped by signal {0} before the command was started")]
+    Interrupted(i32),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +79,7 @@ pub(super) enum TreeEvent {
 
 impl<'a> ProcessTree<'a> {
     /// Starts the command for a grant, and then leaves the caller's session.
-    pub(crate) fn start(
+    pub(crate) async fn start(
         line: &[OsString],
         grant: &'a Grant,
         folder: &RunFolder,
@@ -94,39 +88,65 @@ impl<'a> ProcessTree<'a> {
         let lease_file = &folder.files.lease;
         let is_subreaper = platform::adopt_orphans().map_err(StartError::Watchdog)?;
         let child_signals = unix::signal(SignalKind::child()).map_err(StartError::Watchdog)?;
+        // Where descendants are hard to find, a group of their own helps. But it has no terminal.
+        let finds_all = is_subreaper && platform::lists_processes();
+        let has_own_group = !finds_all && terminal::open().is_none();
+        let prepare = |launcher: &[&str]| {
+            let mut words = (launcher.iter().map(OsString::from)).chain(line.iter().cloned());
+            let mut command = Command::new(words.next().unwrap_or_default());
+            let set = environment::set(command.args(words), grant, &folder.files);
+            if has_own_group {
+                command.process_group(0);
+            }
+            set.map(|()| command)
+        };
+        let mut direct = prepare(&[]).map_err(StartError::Watchdog)?;
         // The command may stop the whole group before this process has left it. Dropping the value
         // leaves the handlers installed.
         let caught = CaughtSignals::catch(&JOB_STOPS).map_err(io::Error::other);
         drop(caught.map_err(StartError::Watchdog)?);
-        // Where descendants are hard to find, a group of their own helps. But it has no terminal.
-        let finds_all = is_subreaper && platform::lists_processes();
-        let has_own_group = !finds_all && terminal::open().is_none();
 
-        let deadline = LeaseDeadline::of(grant);
-        let started = match deadline.left().is_zero() {
-            true => Err(StartError::Expired),
-            false => spawn(line, grant, &folder.files, has_own_group),
+        // Do this last: a signal to the group between here and the start reaches nobody.
+        if let Some(signal) = caller.past_interruption().await {
+            return Err(StartError::Interrupted(signal));
+        }
+        if grant.is_lost() || grant.session().left().is_zero() {
+            return Err(StartError::Expired);
+        }
+        let started = match direct.spawn() {
+            // A script without `#!` is for the shell. `execvp` knows that, but `posix_spawnp` does not.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => {
+                let through_shell = prepare(&["/bin/sh", "-c", r#"exec "$0" "$@""#]);
+                through_shell.and_then(|mut command| command.spawn())
+            }
+            started => started,
         };
         let callers_group = nix::unistd::getpgrp();
         // A new group would not do. With a parent in another group of its session, the caller's group
         // would never count as orphaned, and Ctrl-Z would stop it where no shell can continue it.
         // This fails only for a group's leader.
         _ = setsid();
-        let command = Pid::from_child(&started?);
+        let command = Pid::from_child(&started.map_err(|error| StartError::NotStarted {
+            program: direct.get_program().into(),
+            error,
+        })?);
         caller.command_started(&Report::Started {
             command: command.as_raw_pid(),
             lease_file: lease_file.into(),
         });
+        let descendants = || match is_subreaper {
+            true => Descendants::new(getpid(), command, Vec::new(), lease_file),
+            false => Descendants::tracked(getpid(), command, lease_file),
+        };
+        let backstop = Backstop::start(grant, descendants());
+        let backstop = backstop.inspect_err(|_| descendants().signal(Signal::KILL));
         Ok(Self {
             grant,
             command,
             callers_group,
-            descendants: match is_subreaper {
-                true => Descendants::new(getpid(), command, Vec::new(), lease_file),
-                false => Descendants::tracked(getpid(), command, lease_file),
-            },
+            descendants: descendants(),
             child_signals,
-            deadline,
+            backstop: backstop.map_err(StartError::Watchdog)?,
             code: None,
             has_reported_exit: false,
             is_paused: false,
@@ -139,6 +159,10 @@ impl<'a> ProcessTree<'a> {
     pub(super) async fn next_event(&mut self) -> TreeEvent {
         loop {
             let has_children = self.reap();
+            if !self.is_killed && self.backstop.has_fired() {
+                self.kill();
+                return TreeEvent::Expired;
+            }
             if let Some(code) = self.code {
                 self.is_gone = !has_children && self.descendants.none_has_left_the_tree();
                 if self.is_gone {
@@ -149,16 +173,11 @@ impl<'a> ProcessTree<'a> {
                 }
             }
             self.descendants.poll();
-            // Never make the deadline earlier. After a loss it is 0, but the command must still get
-            // its grace period.
-            self.deadline = self.deadline.max(LeaseDeadline::of(self.grant));
-            let mut interval = self.deadline.left().min(POLL_INTERVAL);
+            self.backstop.renew(self.grant);
+            let mut interval = POLL_INTERVAL;
             if self.is_killed {
                 self.kill();
                 interval = KILL_INTERVAL;
-            } else if interval.is_zero() {
-                self.kill();
-                return TreeEvent::Expired;
             } else if self.is_paused && self.descendants.has_spared_call_ended() {
                 self.pause();
             }
@@ -259,34 +278,6 @@ impl Drop for ProcessTree<'_> {
             self.kill();
         }
     }
-}
-
-fn spawn(
-    line: &[OsString],
-    grant: &Grant,
-    files: &RunFiles,
-    has_own_group: bool,
-) -> Result<Child, StartError> {
-    let start = |launcher: &[&str]| {
-        let mut words = (launcher.iter().map(OsString::from)).chain(line.iter().cloned());
-        let mut command = Command::new(words.next().unwrap_or_default());
-        environment::set(command.args(words), grant, files).map_err(StartError::Watchdog)?;
-        if has_own_group {
-            command.process_group(0);
-        }
-        Ok(command.spawn())
-    };
-    let started = match start(&[])? {
-        // A script without `#!` is for the shell. `execvp` knows that, but `posix_spawnp` does not.
-        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => {
-            start(&["/bin/sh", "-c", r#"exec "$0" "$@""#])?
-        }
-        started => started,
-    };
-    started.map_err(|error| {
-        let program = line.first().cloned().unwrap_or_default();
-        StartError::NotStarted { program, error }
-    })
 }
 
 fn exit_code(status: WaitStatus) -> u8 {

@@ -2,21 +2,22 @@
 //!
 //! A signal does not say whether it was sent to one process, to a process group, or to each process
 //! of a service in turn. Only in the first case must `run` pass it on. The witness is in the same
-//! group and service, but nobody knows its process id.
+//! group and service. It is a shell, so that `pidof` and `pkill` do not find it along with `run`.
 
-use std::ffi::OsString;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::{ChildStdin, ExitCode, Stdio};
-use std::thread;
+use std::process::{ChildStdin, Command, Stdio};
 
 use rustix::process::{Pid, Signal};
 
-use crate::supervisor::link::{self, Notice};
-use crate::supervisor::signals::{self, JOB_STOPS};
+use crate::supervisor::signals::{ECHO, JOB_STOPS};
 
-const NAME: &str = "epoch-witness";
+/// Prints a [`Notice`](super::link::Notice) for each signal in its arguments, and one of the signal
+/// `$0` for each line of input. In some shells a signal makes `read` fail, as the end of input does.
+const SCRIPT: &str = r#"say() { echo "{\"Witness\":$1}"; more=1; }
+for n; do command trap "say $n" $n; done
+more=1; while [ "$more" ]; do more=; read -r line && say $0; done"#;
 
 /// The witness, as `run` sees it. It exits when this value is dropped, or `run` dies.
 #[derive(Debug)]
@@ -26,12 +27,14 @@ pub(super) struct Witness {
 }
 
 impl Witness {
-    /// Starts the witness. The caller must have blocked all signals, so that it misses none. It
-    /// sends no notice before it is first [asked](Self::ask).
-    pub(super) fn spawn(command: &[OsString], socket: &UnixStream) -> io::Result<Self> {
-        let mut child = link::own_program_as(NAME)
-            // With these arguments, a `pkill -f` that finds the command finds the witness too.
-            .args(command)
+    /// Starts a witness of `signals` and of job control. No signal may be blocked.
+    pub(super) fn spawn(signals: &[i32], socket: &UnixStream) -> io::Result<Self> {
+        let numbers = [ECHO].into_iter().chain(JOB_STOPS).map(Signal::as_raw);
+        let numbers = numbers.chain(signals.iter().copied());
+        let mut child = Command::new("/bin/sh")
+            .args(["-c", SCRIPT])
+            .args(numbers.map(|number| number.to_string()))
+            .env_clear()
             .stdin(Stdio::piped())
             .stdout(OwnedFd::from(socket.try_clone()?))
             .stderr(Stdio::null())
@@ -44,26 +47,6 @@ impl Witness {
 
     /// Asks for an echo. This fails if the witness has died.
     pub(super) fn ask(&mut self) -> io::Result<()> {
-        self.input.write_all(&[0])
-    }
-}
-
-/// If this process was started as a witness, does that job.
-pub(crate) fn main() -> Option<ExitCode> {
-    link::was_started_as(NAME).then(|| {
-        let is_asked = || io::stdin().read_exact(&mut [0]).is_ok();
-        if is_asked() && thread::Builder::new().spawn(report).is_ok() {
-            while is_asked() {
-                signals::echo();
-            }
-        }
-        ExitCode::SUCCESS
-    })
-}
-
-fn report() {
-    let watched = signals::passed_on().chain(JOB_STOPS).chain([Signal::CONT]);
-    for number in signals::blocked(watched.map(Signal::as_raw)) {
-        link::send(io::stdout(), &Notice::Witness(number));
+        self.input.write_all(b"\n")
     }
 }

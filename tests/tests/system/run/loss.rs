@@ -11,7 +11,7 @@ use epoch_tests::shell::Shell;
 use rustix::process::Signal;
 
 use super::behind_a_proxy;
-use super::job::{RunJob, UNTIL_GO, signal_group, until_state};
+use super::job::{RunJob, UNTIL_GO, signal_all, signal_group, until_state};
 
 /// The exit code of `run` after a loss.
 pub(super) const LOST: i32 = 124;
@@ -117,6 +117,25 @@ async fn after_ctrl_z(job: &RunJob<'_>, flags: &str) -> Result<Subprocess> {
     until_state(job.read("ready").await?, 'T').await?;
     until_state(run.id()?, 'T').await?;
     Ok(run)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "too slow for core: run scripts/test all"]
+async fn the_command_is_killed_even_if_the_watchdog_hangs() -> Result<()> {
+    let mut shell = Shell::with_nodes(1).await?;
+    for line in [
+        "permission token add runner --label t --out token",
+        "--token-file token permission grant runner --all --verbs operate,read,acquire",
+    ] {
+        shell.json(line).await?;
+    }
+    // Opening a FIFO blocks, as reading from a dead file server does.
+    let job = RunJob::new(&shell, "job")?;
+    let script = format!("mkfifo fifo; mv fifo ../token; {UNTIL_GO}");
+    let run = job.start("--ttl 3s --token-file ../token", &script).await?;
+    let ended = job.ends("ready").await;
+    signal_all(&run, Signal::KILL)?;
+    ended.and_then(|()| shell.cluster.unharmed())
 }
 
 #[tokio::test(flavor = "multi_thread")]

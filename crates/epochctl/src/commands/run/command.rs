@@ -7,10 +7,10 @@ use super::errors::{lost, not_started, ran_out, run_died, run_failed};
 use super::replacement::unless_replaced;
 use super::session::RELEASE_TIMEOUT;
 use super::{bundles, remarks};
-use crate::exit::{CliError, CliResult, RUN_FAILED};
+use crate::exit::{CliError, CliResult};
 use crate::output::remark;
 use crate::supervisor::{
-    Caller, GracePeriod, ProcessTree, RunFolder, refresh_certificate, supervise,
+    Caller, GracePeriod, ProcessTree, RunFolder, StartError, refresh_certificate, supervise,
 };
 
 pub(super) async fn run_command(
@@ -19,17 +19,15 @@ pub(super) async fn run_command(
     grant: &Grant,
     caller: &mut Caller,
 ) -> CliResult<u8> {
-    let grace = GracePeriod::new(args.grace, grant.session().ttl());
+    let is_step = args.detach.is_some() || args.resume.is_some();
+    let grace = GracePeriod::new(args.grace, grant.session().ttl()).of_step(is_step);
     let folder = RunFolder::new(grant).map_err(|error| {
         let message = format!("cannot write the command's files: {error}");
         let next_step = "set TMPDIR to a writable folder, or mount a tmpfs at /dev/shm";
         run_failed(CliError::local(message, next_step))
     })?;
-    if let Some(signal) = caller.past_interruption().await {
-        return Err(interrupted_by(signal));
-    }
-    let started = ProcessTree::start(&args.command, grant, &folder, caller);
-    let mut tree = started.map_err(not_started)?;
+    let starting = ProcessTree::start(&args.command, grant, &folder, caller);
+    let mut tree = starting.await.map_err(not_started)?;
     let exit = tokio::select! {
         exit = Box::pin(supervise(&mut tree, grant, caller, grace, remarks::intervention)) => exit,
         never = folder.keep_current(grant, remarks::unwritable_files) => never,
@@ -58,11 +56,5 @@ pub(super) async fn interrupted(
     if caller.clean_up(RELEASE_TIMEOUT, cleanup).await.is_none() {
         remark("the session may be open; then it expires");
     }
-    interrupted_by(signal)
-}
-
-fn interrupted_by(signal: i32) -> CliError {
-    let message = format!("stopped by signal {signal} before the command was started");
-    let code = u8::try_from(128 + signal).unwrap_or(RUN_FAILED);
-    CliError::local(message, "run it again").with_code(code)
+    not_started(StartError::Interrupted(signal))
 }

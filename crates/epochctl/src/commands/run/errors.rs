@@ -46,11 +46,15 @@ pub(super) fn not_detached(error: Error) -> CliError {
 
 pub(super) fn not_started(error: StartError) -> CliError {
     let (code, next_step) = match error {
-        StartError::Watchdog(_) => (RUN_FAILED, "try again"),
+        StartError::Watchdog(_) => (RUN_FAILED, "then try again"),
         StartError::NotStarted { ref error, .. } => match error.kind() == io::ErrorKind::NotFound {
             true => (RUN_NOT_FOUND, "check its name and PATH"),
             false => (RUN_CANNOT_EXECUTE, "check that it is executable"),
         },
+        StartError::Interrupted(signal) => {
+            let code = u8::try_from(128 + signal).unwrap_or(RUN_FAILED);
+            (code, "run it again")
+        }
         StartError::Expired => (RUN_FAILED, "run it again"),
     };
     CliError::local(error, next_step).with_code(code)

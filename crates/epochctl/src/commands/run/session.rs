@@ -125,8 +125,10 @@ impl<'a> RunSession<'a> {
                 }
                 // The session has lapsed during the wait, and may have been granted the scope.
                 (SessionKind::Own(_), None) => self.client.finish_closes().await,
-                // A pipeline's TTL is too long to wait for.
-                (SessionKind::Own(pending), Some(_)) if is_killed && self.file.is_some() => {
+                // A pipeline's TTL is too long to wait for. But a close would skip a lock delay.
+                (SessionKind::Own(pending), Some(_))
+                    if is_killed && self.file.is_some() && self.args.flags.lock_delay.is_none() =>
+                {
                     let session_id = pending.session().id().to_string();
                     let closing = self.client.close(v1::CloseRequest { session_id });
                     closing.await.map(drop)

@@ -43,8 +43,9 @@ pub(super) async fn check_unused(
         }
         Ok(_) | Err(_) => {
             remark(format!(
-                "{path} is from an earlier run, which holds no scope; a late step of that run \
-                 would use this run's grant, so give each run a file of its own"
+                "{path} is from an earlier run, which holds no scope or is another principal's; a \
+                 late step of that run would find this run's grant, so give each run a file of its \
+                 own"
             ));
             return Ok(());
         }
