@@ -12,6 +12,7 @@ import itertools
 import os
 import signal
 import subprocess
+import time
 import uuid
 from collections.abc import Awaitable, Iterator
 from pathlib import Path
@@ -108,13 +109,27 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
         yield fleet
 
 
+async def print_stalls(temporal: Client) -> None:
+    """Shows whether a lost grant can be due to a machine or a server that stood still."""
+    while True:
+        began = time.monotonic()
+        await asyncio.sleep(0.5)
+        await temporal.service_client.check_health()
+        if (seconds := time.monotonic() - began) > TTL / 4:
+            print(f"{time.strftime('%X')}: half a second and one call took {seconds:.1f} s")
+
+
 def side_by_side(story: Callable[..., Awaitable[Any]], *cases: Any, seconds: int = 0) -> list[Any]:
     """Runs `story(temporal, *case)` for each combination of the `cases`, all at once."""
 
     async def run_all() -> list[Any]:
         temporal = await Client.connect(os.environ["TEMPORAL_ADDRESS"])
+        watching = asyncio.create_task(print_stalls(temporal))
         stories = asyncio.gather(*(story(temporal, *case) for case in itertools.product(*cases)))
-        return await asyncio.wait_for(stories, seconds + 2 * PATIENCE)
+        try:
+            return await asyncio.wait_for(stories, seconds + 2 * PATIENCE)
+        finally:
+            watching.cancel()
 
     return asyncio.run(run_all())
 
@@ -187,8 +202,9 @@ async def change_time_out(run: Run, seconds: int) -> None:
 def test_a_wait_of_100_ttls_keeps_the_scope_and_adds_no_events(fleet: Fleet) -> None:
     async def story(temporal: Client, language: str, queue: str, wait: str) -> None:
         lengths = []
-        for seconds in (1, 100 * TTL):
-            run = await start(temporal, language, queue, wait=wait, wait_seconds=seconds)
+        # The first run meets cold workers, whose workflow tasks can take longer than `TTL`.
+        for ttl, seconds in ((HOUR, 1), (TTL, 100 * TTL)):
+            run = await start(temporal, language, queue, ttl=ttl, wait=wait, wait_seconds=seconds)
             if wait == "signal":
                 await await_wait(run)
                 await asyncio.sleep(seconds)

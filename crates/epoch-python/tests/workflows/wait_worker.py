@@ -27,7 +27,8 @@ from wait_workflows import Wait
 import epochd
 from epochd.temporal import EpochdPlugin
 
-client = epochd.connect(barriers=[])
+#: In a cluster without permissions, only a holder of this name counts against a principal's limits.
+client = epochd.connect(holder="workers", barriers=[])
 
 
 @activity.defn(name="work", no_thread_cancel_exception=True)

@@ -10,7 +10,7 @@ import { epochdPlugin } from 'epochd/temporal';
 import type { Plan } from './wait-workflows.js';
 
 const [taskQueue = '', kind] = process.argv.slice(2);
-const client = connect({ barriers: [] });
+const client = connect({ holder: 'workers', barriers: [] });
 
 async function work(plan: Plan): Promise<void> {
   if (plan.wait === 'back-off' && activityInfo().attempt === 1) {
