@@ -46,8 +46,6 @@ pub(crate) fn read(path: &Path) -> CliResult<PipelineState> {
 #[derive(Debug)]
 pub(crate) struct HandleFile {
     path: PathBuf,
-    /// Whether the file existed before this step.
-    has_existed: bool,
     /// What this step has last found or written there.
     known: Mutex<Option<PipelineState>>,
 }
@@ -58,7 +56,6 @@ impl HandleFile {
         Ok(Self {
             known: Mutex::new(replaceable(path)?),
             path: path.into(),
-            has_existed: path.exists(),
         })
     }
 
@@ -94,17 +91,6 @@ impl HandleFile {
         written.map_err(|error| files::unwritable(CliError::local, WHAT, &self.path, &error))?;
         *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Some(state);
         Ok(())
-    }
-
-    /// Takes this session's line out of the file again.
-    pub(crate) fn withdraw(&self, session: SessionId) {
-        if read(&self.path).is_ok_and(|found| found == PipelineState::FirstStep(session)) {
-            // A line that stays does no harm: its session has ended.
-            drop(match self.has_existed {
-                true => fs::write(&self.path, ""),
-                false => fs::remove_file(&self.path),
-            });
-        }
     }
 }
 
@@ -177,7 +163,6 @@ mod tests {
         first.write(PipelineState::Detached(handle(1))).unwrap();
         let error = second.write(PipelineState::Detached(handle(2)));
         assert!(error.unwrap_err().message.contains("another pipeline"));
-        second.withdraw(handle(2).session_id());
         assert_eq!(read(&path).unwrap(), PipelineState::Detached(handle(1)));
     }
 

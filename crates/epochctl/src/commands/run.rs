@@ -118,10 +118,9 @@ impl RunArgs {
             biased;
             signal = caller.interruption() => {
                 // The cluster may have opened the session already, so await the reply and clean up.
-                let is_killed = caller.has_died();
                 let cleanup = async {
                     if let Ok(session) = opening.await {
-                        session.release(None, is_killed).await;
+                        session.release(None).await;
                     }
                 };
                 return Err(interrupted(signal, caller, cleanup).await);
@@ -131,8 +130,7 @@ impl RunArgs {
         let acquired = tokio::select! {
             biased;
             signal = caller.interruption() => {
-                let cleanup = session.release(None, caller.has_died());
-                return Err(interrupted(signal, caller, cleanup).await);
+                return Err(interrupted(signal, caller, session.release(None)).await);
             }
             acquired = Box::pin(session.acquire()) => acquired,
         };
@@ -146,8 +144,7 @@ impl RunArgs {
                 Err(error) => result = Err(error),
             }
         }
-        let grant = acquired.as_ref().ok();
-        session.release(grant, caller.has_died()).await;
+        session.release(acquired.as_ref().ok()).await;
         result
     }
 }

@@ -8,10 +8,10 @@ use epoch_tests::command_line::Subprocess;
 use epoch_tests::pipe::FullPipe;
 use epoch_tests::proxy::Pass;
 use epoch_tests::shell::Shell;
-use rustix::process::Signal;
+use rustix::process::{Signal, kill_process};
 
 use super::behind_a_proxy;
-use super::job::{RunJob, UNTIL_GO, signal_all, signal_group, until_state};
+use super::job::{RunJob, UNTIL_GO, pid, signal_all, signal_group, until_state};
 
 /// The exit code of `run` after a loss.
 pub(super) const LOST: i32 = 124;
@@ -114,7 +114,10 @@ async fn after_ctrl_z(job: &RunJob<'_>, flags: &str) -> Result<Subprocess> {
     let script = "echo $$ > ready; until test -e go; do sleep 0.05 & wait; done";
     let run = job.start_as_group(flags, script).await?;
     signal_group(&run, Signal::TSTP)?;
-    until_state(job.read("ready").await?, 'T').await?;
+    // On macOS, a command without a terminal has a group of its own.
+    let command = job.read("ready").await?;
+    kill_process(pid(&command)?, Signal::TSTP)?;
+    until_state(command, 'T').await?;
     until_state(run.id()?, 'T').await?;
     Ok(run)
 }

@@ -93,12 +93,14 @@ async fn a_first_step_that_leaves_no_handle_does_not_keep_the_scope() -> Result<
         assert_eq!(output.stdout, "");
     }
     for (script, code) in [("exit 7", 7), ("rm grant; mkdir grant", 125)] {
-        job.spawn(DETACH, script)?
-            .output()
-            .await?
-            .exits(code, &[])?;
-        ensure!(!job.folder.join("grant").is_file());
+        let first = job.spawn(DETACH, script)?;
+        first.output().await?.exits(code, &[])?;
         job.is_released().await?;
+        let later = job.resume("--step 1", "true")?;
+        later.output().await?.exits(2, &[])?;
+        if code == 7 {
+            assert_eq!(shell.json(RELEASE).await?["released"], false);
+        }
     }
     shell.cluster.unharmed()
 }

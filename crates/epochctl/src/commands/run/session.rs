@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_client::{
-    Acquire, Client, Error, Grant, NewSession, OpenOptions, PendingGrant, Session, Waitable, v1,
+    Acquire, Client, Error, Grant, Loss, NewSession, OpenOptions, PendingGrant, Session, Waitable,
+    v1,
 };
 use epoch_core::{Holder, OpenId, Scope};
 use tokio::time::{sleep, timeout};
@@ -31,8 +32,6 @@ pub(super) struct RunSession<'a> {
     args: &'a RunArgs,
     scopes: WantedScopes<'a>,
     kind: SessionKind<'a>,
-    /// The file of `--detach`.
-    file: Option<Arc<HandleFile>>,
 }
 
 #[derive(Debug)]
@@ -79,11 +78,11 @@ impl<'a> RunSession<'a> {
             }
             (WantedScopes::One(scope), None) => {
                 let request = client.hold(scope, holder, open_options(args));
-                open_own(request, args, file.clone()).await
+                open_own(request, args, file).await
             }
             (WantedScopes::AnyOf(set), _) => {
                 let request = client.hold_any(set, holder, open_options(args));
-                open_own(request, args, file.clone()).await
+                open_own(request, args, file).await
             }
             (WantedScopes::AllOf(_), _) => unreachable!("`run` holds one scope"),
         };
@@ -93,7 +92,6 @@ impl<'a> RunSession<'a> {
                 args,
                 scopes,
                 kind,
-                file,
             }),
             Err(error) => {
                 // An unanswered Open may have acquired the scope, and the client is undoing it.
@@ -114,9 +112,8 @@ impl<'a> RunSession<'a> {
         }
     }
 
-    /// Releases the scope, or cancels the wait for it. If `run` is killed, the file of `--detach`
-    /// stays as it is, because the pipeline's clean-up may be reading it.
-    pub(super) async fn release(&self, grant: Option<&Grant>, is_killed: bool) {
+    /// Releases the scope, or cancels the wait for it.
+    pub(super) async fn release(&self, grant: Option<&Grant>) {
         let releasing = Box::pin(async {
             match (&self.kind, grant) {
                 (SessionKind::OpenId(resumed), _) => resumed.release(self.client, grant).await,
@@ -125,9 +122,12 @@ impl<'a> RunSession<'a> {
                 }
                 // The session has lapsed during the wait, and may have been granted the scope.
                 (SessionKind::Own(_), None) => self.client.finish_closes().await,
-                // A pipeline's TTL is too long to wait for. But a close would skip a lock delay.
+                // `run` was killed, and a pipeline's TTL is too long to wait for. But a close would skip
+                // a lock delay.
                 (SessionKind::Own(pending), Some(_))
-                    if is_killed && self.file.is_some() && self.args.flags.lock_delay.is_none() =>
+                    if pending.session().loss() == Some(Loss::Closed)
+                        && self.args.detach.is_some()
+                        && self.args.flags.lock_delay.is_none() =>
                 {
                     let session_id = pending.session().id().to_string();
                     let closing = self.client.close(v1::CloseRequest { session_id });
@@ -137,13 +137,7 @@ impl<'a> RunSession<'a> {
             }
         });
         match timeout(RELEASE_TIMEOUT, releasing).await {
-            Ok(Ok(())) => {
-                if let (SessionKind::Own(pending), Some(file), false) =
-                    (&self.kind, &self.file, is_killed)
-                {
-                    file.withdraw(pending.session().id());
-                }
-            }
+            Ok(Ok(())) => {}
             Ok(Err(error)) if error.outcome_unknown() => {
                 remark(format!("the release was not confirmed: {error}"));
             }

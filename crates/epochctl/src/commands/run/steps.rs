@@ -72,7 +72,7 @@ pub(super) fn handle_in(path: &Path) -> CliResult<GrantHandle> {
         PipelineState::Detached(handle) => Ok(handle),
         PipelineState::FirstStep(_) => Err(CliError::usage(
             format!("the first step of {} has not succeeded", path.display()),
-            "wait for it; if it has died, run `epochctl release --handle` for the file, and start \
+            "wait for it; if it has failed, run `epochctl release --handle` for the file, and start \
              the pipeline again",
         )),
     }
