@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import signal
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -71,6 +73,20 @@ def test_a_forked_child_takes_its_own_grants_and_leaves_the_parents_alone(
     worker.send_line()
     assert worker.wait() == (0, "")
     assert held_under(scope) == 0
+
+
+def test_a_child_with_an_ancestors_process_id_gets_its_own_state() -> None:
+    program = """
+import os
+from epochd._per_process import PerProcess
+os.getpid = lambda: 7
+state = PerProcess(object)
+ancestors = state.own()
+if os.fork() == 0:
+    os._exit(state.own() is ancestors)
+assert os.wait()[1] == 0 and state.own() is ancestors
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 def test_no_thread_wants_the_interpreter_lock_between_calls(

@@ -1,7 +1,7 @@
 """State that a forked child must not share with its parent.
 
-Architecture invariant: the package notices a fork only by the process id. `os.register_at_fork`
-would miss a host that forks in C, as uWSGI does.
+Architecture invariant: the package notices a fork only through `PerProcess`, and that relies on the
+process id. `os.register_at_fork` alone would miss a host that forks in C, as uWSGI does.
 """
 
 from __future__ import annotations
@@ -10,6 +10,15 @@ import os
 from typing import Callable, Generic, TypeVar
 
 Value = TypeVar("Value")
+
+#: An entry for each fork that led to this process. After enough forks, a child gets the id of an
+#: ancestor that has exited.
+_forks: list[None] = []
+os.register_at_fork(after_in_child=lambda: _forks.append(None))
+
+
+def _process() -> tuple[int, int]:
+    return os.getpid(), len(_forks)
 
 
 class PerProcess(Generic[Value]):
@@ -22,14 +31,14 @@ class PerProcess(Generic[Value]):
     def __init__(self, make: Callable[[], Value]) -> None:
         self._make = make
         #: A child keeps its parent's value, because freeing it could close shared connections.
-        self._by_process_id: dict[int, Value] = {}
+        self._by_process: dict[tuple[int, int], Value] = {}
 
     def own(self) -> Value:
-        process_id = os.getpid()
-        if process_id in self._by_process_id:
-            return self._by_process_id[process_id]
-        return self._by_process_id.setdefault(process_id, self._make())
+        process = _process()
+        if process in self._by_process:
+            return self._by_process[process]
+        return self._by_process.setdefault(process, self._make())
 
     def peek(self) -> Value | None:
         """Like `own`, but returns None if this process has not made its value."""
-        return self._by_process_id.get(os.getpid())
+        return self._by_process.get(_process())
