@@ -158,7 +158,7 @@ impl NativeClient {
         Ok(())
     }
 
-    /// Sends one keepalive for a detached grant. The ticket's answer is empty if its session is gone.
+    /// Sends one keepalive for a detached grant. The ticket's answer is empty if the grant has ended.
     fn renew(&self, handle: &str, ticket: Ticket) -> Result<(), ErrorDetail> {
         let handle = steps::parse(handle)?;
         let shared = Arc::clone(self.0.get()?);

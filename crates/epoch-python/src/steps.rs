@@ -63,14 +63,16 @@ pub(crate) async fn resume(
     })
 }
 
-/// Sends one keepalive for a handle's session. Returns false if the session is gone.
+/// Sends one keepalive for a handle's session. Returns false if its grant has ended.
 pub(crate) async fn renew(client: &Client, handle: &GrantHandle) -> Result<bool, ErrorDetail> {
     let request = KeepAliveRequest {
         session_id: handle.session_id().to_string(),
+        // This is the digest of no grants. A session outlives the revoke of its grant.
+        grants: Some("0".repeat(16)),
         ..KeepAliveRequest::default()
     };
     match client.keepalive(request).await {
-        Ok(_) => Ok(true),
+        Ok(answer) => Ok(answer.grants_differ),
         Err(error) if error.reason() == Some(Reason::SessionExpired) => Ok(false),
         Err(error) => Err(error.into()),
     }

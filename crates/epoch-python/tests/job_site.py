@@ -115,12 +115,12 @@ class Site(contextlib.ExitStack):
         query = f"SELECT reason FROM epoch_guard.refusals WHERE scope = '{scope}'"
         return [reason for (reason,) in self.database.sql(query, "test")]
 
-    def start_temporal(self) -> None:
+    def start_temporal(self, *settings: str) -> None:
         address = os.environ["TEMPORAL_ADDRESS"] = self._address()
         host, port = address.split(":")
         flags = [f"--ip={host}", f"--port={port}", "--headless", "--log-level=never"]
         flags += ["--disable-config-file", "--disable-config-env"]
-        flags += [f"--dynamic-config-value={setting}" for setting in _TEMPORAL_SETTINGS]
+        flags += [f"--dynamic-config-value={each}" for each in (*_TEMPORAL_SETTINGS, *settings)]
         server = self.start(
             os.environ["TEMPORAL_BIN"], "server", "start-dev", *flags, stdout=subprocess.PIPE
         )

@@ -151,9 +151,12 @@ export class Client {
   }
 
   /** @internal */
-  async [RENEW_HANDLE](handle: string, deadlineMs: number): Promise<void> {
+  async [RENEW_HANDLE](handle: string, deadlineMs: number): Promise<boolean> {
     const path = `/v1/sessions/${parseHandle(handle).sessionId}/keepalive`;
-    await this.#open().call({ method: 'POST', path }, { deadlineMs });
+    // This is the digest of no grants. A session outlives the revoke of its grant.
+    const request = { method: 'POST', path, body: { grants: '0'.repeat(16) } } as const;
+    const { body } = await this.#open().call<{ grants_differ?: boolean }>(request, { deadlineMs });
+    return body.grants_differ === true;
   }
 
   /** Reads who holds `scope`, and how many wait for it. */

@@ -19,7 +19,7 @@ const OPTIONS = ['step', 'attempt', 'besideFrom', 'givenUp', 'holder', 'metadata
 /** The widest range that `randomInt` takes. */
 const REQUEST_IDS = 2 ** 48;
 
-/** The key of a client's method for this package's integrations, which sends one keepalive for a handle. */
+/** The key of a client's method for this package's integrations, which renews a handle's grant if it is still held. */
 export const RENEW_HANDLE = Symbol.for('epochd.renewHandle');
 
 export interface Step {

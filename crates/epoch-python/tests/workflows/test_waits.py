@@ -101,7 +101,8 @@ class Worker:
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     with Site(tmp_path_factory.mktemp("waits")) as site, Programs() as programs:
-        site.start_temporal()
+        # A namespace's default must not end the renewals.
+        site.start_temporal('history.defaultActivityRetryPolicy={"MaximumAttempts":3}')
         site.start_cluster(1)
         fleet = Fleet(site, programs)
         for worker in [fleet.prepare(each, "workflows", each) for each in LANGUAGES]:
@@ -222,7 +223,7 @@ def test_a_wait_of_100_ttls_keeps_the_scope_and_adds_no_events(fleet: Fleet) -> 
             assert "is renewed" not in worker.log.read_text()
 
 
-def test_renewals_need_no_free_slot(fleet: Fleet) -> None:
+def test_renewals_need_no_free_slot_and_in_python_no_free_event_loop(fleet: Fleet) -> None:
     async def story(temporal: Client, queue: str) -> None:
         runs = [await start(temporal, each, queue, wait="signal") for each in LANGUAGES]
         await asyncio.gather(*map(await_wait, runs))
@@ -231,7 +232,7 @@ def test_renewals_need_no_free_slot(fleet: Fleet) -> None:
         # Their last activities queue behind the busy one.
         await asyncio.gather(busy.result(), *map(finish, runs))
 
-    with fleet.serving(*MAIN_KINDS) as workers:
+    with fleet.serving(*MAIN_KINDS, "blocking") as workers:
         side_by_side(story, workers)
 
 
@@ -280,7 +281,7 @@ def test_renewals_go_on_after_an_outage_of_the_cluster(fleet: Fleet) -> None:
         side_by_side(story)
 
 
-def test_the_scope_of_a_terminated_cancelled_or_paused_run_becomes_free(fleet: Fleet) -> None:
+def test_renewals_end_at_a_terminate_a_cancel_a_pause_or_a_revoke(fleet: Fleet) -> None:
     async def story(temporal: Client, language: str, queue: str, how: str) -> None:
         run = await start(temporal, language, queue, wait="signal")
         await await_wait(run)
@@ -290,15 +291,19 @@ def test_the_scope_of_a_terminated_cancelled_or_paused_run_becomes_free(fleet: F
             await operate(run, "workflow", "unpause")
             await await_pending(run, lambda activities: not activities)
             await run.signal("go")
+        elif how == "revoke":
+            await asyncio.to_thread(epochctl, "revoke", run.id)
+            await await_pending(run, lambda activities: not activities)
+            await run.signal("go")
         else:
             await getattr(run, how)()
         with pytest.raises(WorkflowFailureError) as raised:
             await run.result()
-        assert how != "pause" or "GrantLost" in str(raised.value.cause.__cause__)
+        assert how in ("terminate", "cancel") or "GrantLost" in str(raised.value.cause.__cause__)
         await await_free(run)
 
     with fleet.serving(*MAIN_KINDS) as workers:
-        side_by_side(story, LANGUAGES, workers, ("terminate", "cancel", "pause"))
+        side_by_side(story, LANGUAGES, workers, ("terminate", "cancel", "pause", "revoke"))
 
 
 def test_an_activity_keeps_its_grants_until_its_raised_time_out(fleet: Fleet) -> None:

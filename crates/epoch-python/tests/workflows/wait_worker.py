@@ -1,8 +1,8 @@
 """A Temporal worker for `wait_workflows`. Arguments: QUEUE KIND.
 
-KIND is "workflows", or says how the one activity slot runs: "async", "thread" or "process". The
-worker starts at a line on stdin, and SIGTERM stops it after its activity. The activity ignores
-cancellations.
+KIND is "workflows", or says how the one activity slot runs: "async", "blocking", "thread" or
+"process". The worker starts at a line on stdin, and SIGTERM stops it after its activity. The
+activity ignores cancellations.
 """
 
 from __future__ import annotations
@@ -54,10 +54,17 @@ async def work_async(plan: dict[str, Any]) -> None:
             await asyncio.shield(working)
 
 
+@activity.defn(name="work")
+async def block_the_loop(plan: dict[str, Any]) -> None:
+    time.sleep(plan["work_ms"] / 1000)
+
+
 async def main(queue: str, kind: str) -> None:
     options: dict[str, Any] = {"activities": [work_async if kind == "async" else work]}
     if kind == "workflows":
         options = {"workflows": [Wait], "debug_mode": True}
+    elif kind == "blocking":
+        options["activities"] = [block_the_loop]
     elif kind == "thread":
         options["activity_executor"] = ThreadPoolExecutor(1)
     elif kind == "process":

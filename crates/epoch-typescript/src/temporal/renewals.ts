@@ -38,6 +38,8 @@ interface WorkerClass {
 
 /** Serves the renewals of the blocks on `worker`'s task queue until `run` ends. A fatal error stops `worker`. */
 export async function runWithRenewals(worker: TemporalWorker, client: Client, run: () => Promise<void>): Promise<void> {
+  // The SDK refuses a second run, which must not stop the first.
+  if (worker.getState() !== 'INITIALIZED') return run();
   const running = run();
   const ended = Promise.allSettled([running]);
   try {
@@ -87,10 +89,10 @@ async function serveUntil(worker: TemporalWorker, client: Client, ended: Promise
   await serving.finally(stopFollowing);
 }
 
-/** Resolves only if the session is gone. The block's next step then reports that. */
+/** Resolves only if the grant has ended. */
 async function renew(client: Client, { handle, ttl_ms: ttlMs }: Renewal): Promise<void> {
   try {
-    await client[RENEW_HANDLE](handle, activityInfo().startToCloseTimeoutMs / 2);
+    if (!(await client[RENEW_HANDLE](handle, activityInfo().startToCloseTimeoutMs / 2))) return;
   } catch (error) {
     if (isGone(error)) return;
     throw error;

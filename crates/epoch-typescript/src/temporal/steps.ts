@@ -71,7 +71,10 @@ async function runUnder(
     // A loss during the step may be only this worker's, so it stays retryable. The retry's resume decides.
     if (progress.isResumed) throw error;
     // A grant that has ended never comes back.
-    if (error instanceof GrantLost && isGone(error)) throw ApplicationFailure.nonRetryable(error.message, 'GrantLost');
+    if (error instanceof GrantLost && isGone(error)) {
+      const advice = 'If all workers were away for most of its TTL, give withWorkflowGrant more `ttl`';
+      throw ApplicationFailure.nonRetryable(`${error.message}. ${advice}`, 'GrantLost');
+    }
     return rethrowFinal(error);
   }
 }

@@ -13,7 +13,9 @@ import {
 import { Positions } from './positions.js';
 import { ACQUIRE, FENCE, type Issued, RELEASE, RENEW, renewalQueue, type StepGrant, type Terms } from './wire.js';
 
-const RETRY = { maximumInterval: '10s' } as const;
+/** For an unset limit, Temporal would take its namespace's default. */
+const ATTEMPTS_MAX = 2 ** 31 - 1;
+const RETRY = { maximumInterval: '10s', maximumAttempts: ATTEMPTS_MAX } as const;
 /** How long one attempt to release or to fence may take, and so how long a dead worker delays that. */
 const CALL_MS = 20_000;
 /** A renewal's time-out is an eighth of the TTL, but at least this, and at most `CALL_MS`. */
@@ -81,7 +83,7 @@ export class Block {
     this.#issued = await this.#call<Issued>(ACQUIRE, [this.terms], WAITING);
     // The run's end may have begun to release the scope during the acquire.
     if (this.hasEnded || this.isFromOldWorker) return;
-    // Only the next step reports a loss. A cancelled workflow may clean up in the block, so the renewals go on.
+    // A cancelled workflow may clean up in the block, so the renewals go on.
     CancellationScope.nonCancellable(() => this.#renew()).catch(() => undefined);
   }
 
@@ -120,20 +122,22 @@ export class Block {
     }));
   }
 
-  #renew(): Promise<void> {
-    const { ttl_ms: ttlMs } = this.terms;
+  async #renew(): Promise<void> {
+    const { scope, ttl_ms: ttlMs } = this.terms;
     const options: ActivityOptions = {
       // A default id is a small number, which the workflow may give to an activity of its own.
       activityId: `${RENEW}/${++renewalCount}`,
       taskQueue: renewalQueue(this.taskQueue ?? workflowInfo().taskQueue),
       // Several renewals in a row can fail, or be lost with their workers, within the TTL.
       startToCloseTimeout: Math.min(Math.max(Math.floor(ttlMs / 8), RENEWAL_MS_MIN), CALL_MS),
-      retry: { initialInterval: Math.floor(ttlMs / 16), backoffCoefficient: 1 },
+      retry: { initialInterval: Math.floor(ttlMs / 16), backoffCoefficient: 1, maximumAttempts: ATTEMPTS_MAX },
       cancellationType: ActivityCancellationType.TRY_CANCEL,
     };
     const renewal = { handle: this.#issued.run_handle, ttl_ms: ttlMs };
     this.#renewals = new CancellationScope();
-    return this.#renewals.run(() => scheduleActivity(RENEW, [renewal], options));
+    const renewing = this.#renewals.run(() => scheduleActivity(RENEW, [renewal], options));
+    const cause = await renewing.then(() => 'it has expired or was revoked', String);
+    if (!this.hasEnded) log.warn(`epochd: ${JSON.stringify(scope)} is no longer renewed: ${cause}`);
   }
 
   #needsFence(): boolean {

@@ -122,7 +122,7 @@ def _passed_through(runner: worker.WorkflowRunner | None) -> worker.WorkflowRunn
     """Exempts this package from the workflow sandbox.
 
     The sandbox would import a new copy of the package for each workflow run. No copy would ever be
-    freed, because each one registers fork handlers.
+    freed, because each one registers an exit handler.
     """
     runner = runner or SandboxedWorkflowRunner()
     if not isinstance(runner, SandboxedWorkflowRunner):

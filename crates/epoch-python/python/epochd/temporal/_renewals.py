@@ -8,11 +8,13 @@ own, so that neither busy slots nor a backlog of the user's activities can delay
 from __future__ import annotations
 
 import asyncio
+import threading
 import uuid
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from concurrent.futures import Future
+from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
-from typing import Any
+from typing import Any, Callable
 
 from temporalio import activity
 from temporalio.client import Client as TemporalClient
@@ -26,14 +28,44 @@ from ._wire import RENEW, RENEWALS_PER_TTL, RENEWED, RenewRequest, renewal_queue
 
 #: Each open poll of a paused worker swallows a renewal until that times out, so begin with few.
 _POLLS = PollerBehaviorAutoscaling(minimum=1, initial=1, maximum=20)
-#: How often the second worker checks whether the user has replaced the first one's client.
+#: How often the second worker checks whether the first has a new client, or has lost its thread.
 _FOLLOW_SECONDS = 1
 
 
 @asynccontextmanager
 async def renewing(worker: Worker, client: Client | None) -> AsyncIterator[None]:
-    """Serves the renewals of the blocks on `worker`'s task queue. A fatal error stops `worker`."""
+    """Serves the renewals of the blocks on `worker`'s task queue. A fatal error stops `worker`.
 
+    The second worker has its own thread and event loop. The user's loop may be blocked, and its end
+    would cancel that worker in the middle of its shutdown, from which the SDK never returns.
+    """
+    loop, owner = asyncio.get_running_loop(), threading.current_thread()
+    stop: Future[None] = Future()
+    errors: list[Exception] = []
+
+    def serve() -> None:
+        try:
+            asyncio.run(_serve(worker, client, stop, owner.is_alive))
+        except Exception as error:
+            errors.append(error)
+            # Without renewals, this worker's blocks would lose their grants in silence.
+            with suppress(RuntimeError):
+                asyncio.run_coroutine_threadsafe(worker.shutdown(), loop)
+
+    thread = threading.Thread(target=serve, name="epochd-renewals")
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set_result(None)
+        await asyncio.to_thread(thread.join)
+    if errors:
+        raise errors[0]
+
+
+async def _serve(
+    worker: Worker, client: Client | None, stop: Future[None], has_thread: Callable[[], bool]
+) -> None:
     @activity.defn(name=RENEW)
     async def renew(request: Any) -> None:
         await _renew(client or ambient_client(), request)
@@ -51,20 +83,20 @@ async def renewing(worker: Worker, client: Client | None) -> AsyncIterator[None]
         activity_task_poller_behavior=_POLLS,
     )
     running = asyncio.create_task(second.run())
-    following = asyncio.create_task(_follow(worker, second, running))
+    ends = [running, asyncio.wrap_future(stop)]
+    while has_thread() and not any(end.done() for end in ends):
+        if second.client.service_client is not worker.client.service_client:
+            second.client = _without_plugins(worker.client)
+        await asyncio.wait(ends, timeout=_FOLLOW_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+    stopping = asyncio.create_task(second.shutdown())
     try:
-        yield
+        await running
     finally:
-        following.cancel()
-        stopping = asyncio.create_task(second.shutdown())
-        try:
-            await running
-        finally:
-            stopping.cancel()
+        stopping.cancel()
 
 
 async def _renew(client: Client, request: RenewRequest) -> None:
-    """Returns only if the session is gone. The block's next step then reports that."""
+    """Returns only if the grant has ended."""
     renewed = client._open_cluster().renew(request["handle"])
     limit = activity.info().start_to_close_timeout
     await asyncio.wait([awaitable(renewed)], timeout=limit.total_seconds() / 2 if limit else None)
@@ -80,15 +112,6 @@ async def _renew(client: Client, request: RenewRequest) -> None:
             category=ApplicationErrorCategory.BENIGN,
             next_retry_delay=timedelta(milliseconds=request["ttl_ms"] / RENEWALS_PER_TTL),
         )
-
-
-async def _follow(worker: Worker, second: Worker, running: asyncio.Task[None]) -> None:
-    while not running.done():
-        if second.client.service_client is not worker.client.service_client:
-            second.client = _without_plugins(worker.client)
-        await asyncio.wait([running], timeout=_FOLLOW_SECONDS)
-    # Without renewals, this worker's blocks would lose their grants in silence.
-    await worker.shutdown()
 
 
 def _without_plugins(temporal: TemporalClient) -> TemporalClient:

@@ -44,8 +44,10 @@ from ._wire import (
 
 Input = TypeVar("Input", worker.StartActivityInput, worker.StartLocalActivityInput)
 
+#: For an unset limit, Temporal would take its namespace's default.
+_ATTEMPTS_MAX = 2**31 - 1
 #: The retries of this module's activities. The back-off is short, as others wait for the scope.
-_RETRIES = RetryPolicy(maximum_interval=timedelta(seconds=10))
+_RETRIES = RetryPolicy(maximum_interval=timedelta(seconds=10), maximum_attempts=_ATTEMPTS_MAX)
 #: How long one attempt to release or to fence may take. It exceeds the client's default deadline.
 _CALL_TIME = timedelta(seconds=20)
 #: The bounds of a renewal's time-out, which is otherwise an eighth of the TTL.
@@ -157,11 +159,20 @@ class _Block:
             task_queue=renewal_queue(self._task_queue or workflow.info().task_queue),
             # Several renewals in a row can fail, or be lost with their workers, within the TTL.
             start_to_close_timeout=min(max(ttl / 8, _RENEWAL_TIME_MIN), _RENEWAL_TIME_MAX),
-            retry_policy=RetryPolicy(initial_interval=ttl / 16, backoff_coefficient=1),
+            retry_policy=RetryPolicy(
+                initial_interval=ttl / 16, backoff_coefficient=1, maximum_attempts=_ATTEMPTS_MAX
+            ),
             summary=self._scope,
         )
-        # Only the next step reports a loss. An unread error would be logged.
-        self._renewing.add_done_callback(lambda done: done.cancelled() or done.exception())
+        self._renewing.add_done_callback(self._renewals_ended)
+
+    def _renewals_ended(self, renewing: asyncio.Future[Any]) -> None:
+        if renewing.cancelled():
+            return
+        # Read the error in any case, because an unread one would be logged.
+        cause = renewing.exception() or "it has expired or was revoked"
+        if not self._releasing:
+            workflow.logger.warning("%r is no longer renewed: %s", self._scope, cause)
 
     def begin_step(self) -> StepGrant:
         assert self._grant is not None
