@@ -2,6 +2,7 @@
 //
 // The Python package derives the same names and numbers, as both can serve one task queue.
 
+import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Context, Info } from '@temporalio/activity';
 import { checkAttempt, type TaskAttempt, taskName } from '../attempts/task.js';
 import { nowMs, pause, wallMs } from '../clock.js';
@@ -23,6 +24,8 @@ const PAUSED = 8;
 /** The states of a pending activity in which no attempt runs: scheduled, and paused. */
 const IDLE_STATES = [1, 4];
 const STARTED = 2;
+/** Within an activity, the SDK aborts each call at the activity's cancellation, whatever other signal it is given. */
+const outsideActivity = AsyncLocalStorage.snapshot();
 
 type Description = Awaited<ReturnType<Context['client']['workflowService']['describeWorkflowExecution']>>;
 type Pending = Description['pendingActivities'][number];
@@ -112,8 +115,7 @@ export class Execution {
   /** Makes calls with the worker's client. They time out, and the activity's cancellation does not abort them. */
   async callTemporal<T>(limitMs: number, work: (client: Context['client']) => Promise<T>): Promise<T> {
     const { client } = this.context;
-    const { signal } = new AbortController();
-    const answer = client.withAbortSignal(signal, () => client.withDeadline(Date.now() + limitMs, () => work(client)));
+    const answer = outsideActivity(() => client.withDeadline(Date.now() + limitMs, () => work(client)));
     // The SDK applies the deadline to each of its own retries, so it does not bound the call.
     const late = pause(limitMs, { event: answer }).then(() => Promise.reject(new Unavailable('Temporal is silent')));
     return Promise.race([answer, late]);
