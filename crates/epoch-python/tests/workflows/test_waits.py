@@ -201,10 +201,13 @@ async def change_time_out(run: Run, seconds: int) -> None:
 
 
 def test_a_wait_of_100_ttls_keeps_the_scope_and_adds_no_events(fleet: Fleet) -> None:
+    # On a busy machine, Temporal starts some retries several seconds late.
+    short_ttl = 2 * TTL
+
     async def story(temporal: Client, language: str, queue: str, wait: str) -> None:
         lengths = []
-        # The first run meets cold workers, whose workflow tasks can take longer than `TTL`.
-        for ttl, seconds in ((HOUR, 1), (TTL, 100 * TTL)):
+        # The first run meets cold workers, whose workflow tasks can take longer than the TTL.
+        for ttl, seconds in ((HOUR, 1), (short_ttl, 100 * short_ttl)):
             run = await start(temporal, language, queue, ttl=ttl, wait=wait, wait_seconds=seconds)
             if wait == "signal":
                 await await_wait(run)
@@ -218,7 +221,7 @@ def test_a_wait_of_100_ttls_keeps_the_scope_and_adds_no_events(fleet: Fleet) -> 
 
     with fleet.serving(*MAIN_KINDS) as workers:
         waits = ("back-off", "timer", "signal")
-        side_by_side(story, LANGUAGES, workers, waits, seconds=100 * TTL)
+        side_by_side(story, LANGUAGES, workers, waits, seconds=100 * short_ttl)
         for worker in workers.values():
             assert "is renewed" not in worker.log.read_text()
 

@@ -11,8 +11,8 @@ import { isGone, RENEW_HANDLE } from '../step.js';
 import { RENEW, type Renewal, renewalQueue, RENEWED } from '../workflow/wire.js';
 
 const RENEWALS_PER_TTL = 4;
-/** Each open poll of a paused worker swallows a renewal until that times out, so begin with few. */
-const POLLS = { type: 'autoscaling', minimum: 1, initial: 1, maximum: 20 };
+/** As many polls as the SDK's default, and more when many blocks are open. */
+const POLLS = { type: 'autoscaling', minimum: 5, initial: 5, maximum: 20 };
 
 /** The public members of @temporalio/worker's `Worker` that this file uses. */
 export interface TemporalWorker {

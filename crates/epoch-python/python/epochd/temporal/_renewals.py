@@ -26,8 +26,8 @@ from .._calls import awaitable
 from .._client import Client, ambient_client
 from ._wire import RENEW, RENEWALS_PER_TTL, RENEWED, RenewRequest, renewal_queue
 
-#: Each open poll of a paused worker swallows a renewal until that times out, so begin with few.
-_POLLS = PollerBehaviorAutoscaling(minimum=1, initial=1, maximum=20)
+#: As many polls as the SDK's default, and more when many blocks are open.
+_POLLS = PollerBehaviorAutoscaling(minimum=5, initial=5, maximum=20)
 #: How often the second worker checks whether the first has a new client, or has lost its thread.
 _FOLLOW_SECONDS = 1
 
