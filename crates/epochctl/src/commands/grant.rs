@@ -54,9 +54,16 @@ impl ReleaseArgs {
                 PipelineState::FirstStep(session) => {
                     let session_id = session.to_string();
                     let answer = cli.client()?.close(v1::CloseRequest { session_id }).await?;
-                    v1::ReleaseResponse {
-                        released: answer.closed,
-                    }
+                    let released = answer.closed;
+                    // The file names no scope, so nothing here knows whether that is free.
+                    let text = match released {
+                        true => "released",
+                        false => {
+                            "nothing released: the session has ended, or is another principal's"
+                        }
+                    };
+                    let answer = v1::ReleaseResponse { released };
+                    return cli.printer.result(&answer, || text);
                 }
             },
             (None, Some(scope), Some(epoch)) => {

@@ -99,7 +99,9 @@ async fn a_first_step_that_leaves_no_handle_does_not_keep_the_scope() -> Result<
         let later = job.resume("--step 1", "true")?;
         later.output().await?.exits(2, &[])?;
         if code == 7 {
-            assert_eq!(shell.json(RELEASE).await?["released"], false);
+            let output = shell.run(RELEASE).await?;
+            output.exits(0, &[])?;
+            ensure!(output.stdout.starts_with("nothing released"), "{output:?}");
         }
     }
     shell.cluster.unharmed()
